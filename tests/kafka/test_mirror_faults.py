@@ -85,8 +85,14 @@ def test_unclean_election_freezes_the_topic(tmp_path, node, client, topic):
         with mirror:
             wait_until_equal(mirror.pending, ["diverged"] * 2)
             assert [client.values(name) for name in counts] == [["shared", *numbered("lost", 9)]] * 2
+            # The old copies had offset 0, but other records at offsets 1 to 4.
+            longer, shorter = counts
+            kafka.client.trim(longer, 5)
+            kafka.client.trim(shorter, 1)
             mirror.ctl("accept", *counts, "--yes")
             mirror.sync()
+            assert (mirror.pending(), mirror.status()["lost_offsets"]) == (["loss"], 4)
+            mirror.ctl("accept", longer, "--yes")
             assert mirror.differences() == []
 
 

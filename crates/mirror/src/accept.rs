@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use duramen_types::mirror::{
-    ChangeKind, PartitionSync, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
+    ChangeKind, PartitionSync, PendingChange, RetiredCopy, StatusStep, Step, TopicCopy, TopicStep,
 };
 use duramen_types::{HybridTime, StreamName};
 
-use crate::{Error, Mirror, Result};
+use crate::{Error, Mirror, Result, settings};
 
 /// The changes that were pending when it was planned. Later ones stay pending, or are raised again.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Acceptance {
 
     /// The number of offsets that it removes from the copy at once.
     pub fn removed_offsets(&self) -> u64 {
-        let trims = self.changes.get(&ChangeKind::Trim).map(|change| &change.trims);
+        let trims = self.changes.get(&ChangeKind::Trim).map(|change| &change.offsets);
         let partitions = self.copy.iter().flat_map(|copy| &copy.partitions);
         let removed = partitions.filter_map(|(index, partition)| {
             let end = if self.deletes_copy() { partition.offsets.end } else { *trims?.get(index)? };
@@ -72,10 +72,21 @@ impl Acceptance {
         Ok(())
     }
 
+    fn retired(&self, copy: &TopicCopy) -> RetiredCopy {
+        let tails = copy.partitions.iter().map(|(index, partition)| (*index, partition.offsets.end));
+        let ends = match self.changes.iter().find(|(kind, _)| kind.freezes()) {
+            Some((ChangeKind::Diverged | ChangeKind::Excluded, change)) => {
+                tails.chain(change.offsets.clone()).collect()
+            }
+            _ => BTreeMap::new(),
+        };
+        RetiredCopy { source: settings::source_id(&copy.topic.config).to_string(), ends }
+    }
+
     async fn change_copy(&self, mirror: &Mirror, copy: &TopicCopy) -> Result {
         let id = copy.partitions.get(&0).map(|first| first.id).unwrap_or_default();
         if self.deletes_copy() {
-            mirror.note(StatusStep::Reset).await?;
+            mirror.note(StatusStep::Retire(self.topic.clone(), self.retired(copy))).await?;
             return mirror.change(Step::Topic(self.topic.clone(), TopicStep::Delete(id))).await.map(drop);
         }
         if let Some(change) = self.changes.get(&ChangeKind::Settings) {
@@ -86,7 +97,7 @@ impl Acceptance {
         }
         if let Some(change) = self.changes.get(&ChangeKind::Trim) {
             let trims = copy.partitions.iter().filter_map(|(index, partition)| {
-                let trim = partition.offsets.end.min(*change.trims.get(index)?);
+                let trim = partition.offsets.end.min(*change.offsets.get(index)?);
                 Some(PartitionSync {
                     stream: self.topic.partition(*index),
                     id: partition.id,

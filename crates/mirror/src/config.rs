@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use duramen_client::text::{read_file_or_variable, to_text, variable_of};
-use duramen_types::mirror::MirrorName;
+use duramen_types::mirror::{MirrorName, TopicPatterns};
 use serde::{Deserialize, Deserializer};
 use wildmatch::WildMatch;
 
@@ -82,7 +82,7 @@ pub(crate) enum Sasl {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(from = "Vec<String>")]
-struct Patterns(Vec<WildMatch>);
+pub(crate) struct Patterns(Vec<WildMatch>);
 
 impl From<Vec<String>> for Patterns {
     fn from(patterns: Vec<String>) -> Self {
@@ -103,6 +103,16 @@ impl Patterns {
     fn texts(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
     }
+}
+
+pub(crate) fn selects_topic(included: &Patterns, excluded: &Patterns, name: &str) -> bool {
+    let is_internal = INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let is_selected = if is_internal {
+        included.texts().iter().any(|pattern| pattern == name)
+    } else {
+        included.matches(name)
+    };
+    is_selected && !excluded.matches(name)
 }
 
 fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Duration, D::Error> {
@@ -197,13 +207,11 @@ impl Config {
     }
 
     pub(crate) fn includes_topic(&self, name: &str) -> bool {
-        let is_internal = INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        let is_selected = if is_internal {
-            self.topics.texts().iter().any(|pattern| pattern == name)
-        } else {
-            self.topics.matches(name)
-        };
-        is_selected && !self.exclude_topics.matches(name)
+        selects_topic(&self.topics, &self.exclude_topics, name)
+    }
+
+    pub(crate) fn topic_patterns(&self) -> TopicPatterns {
+        TopicPatterns { included: self.topics.texts(), excluded: self.exclude_topics.texts() }
     }
 
     /// The items of `topics` that match none of these names.

@@ -29,7 +29,7 @@ impl Coverage<'_> {
         let Status { stored, history_start, time, .. } = self.status;
         let freeze = stored.pending_of(self.name).find(|(kind, _)| kind.freezes());
         let point = freeze.map_or(stored.sync_point, |(_, change)| change.sync_point);
-        let reason = match (stored.skipped.get(&format!("topic {}", self.name)), point) {
+        let reason = match (stored.skip_of(self.name), point) {
             (Some(reason), _) => format!("it is skipped ({reason})"),
             (_, None) => format!(
                 "it has had no sync point since the mirror was created or changed at {}",
@@ -109,7 +109,7 @@ impl Coverage<'_> {
     /// Whether the first record after a pending trim repeats an earlier one, or is older than all of them.
     async fn has_restored_records(&self, client: &Client) -> Result<bool> {
         let pending = self.status.stored.pending.get(&(self.name.clone(), ChangeKind::Trim));
-        for (&index, &start) in pending.into_iter().flat_map(|change| &change.trims) {
+        for (&index, &start) in pending.into_iter().flat_map(|change| &change.offsets) {
             if self.copy.partitions.get(&index).is_none_or(|partition| !partition.offsets.contains(&start)) {
                 continue;
             }

@@ -2,10 +2,11 @@
 //!
 //! | Job | Modules |
 //! | --- | --- |
-//! | It copies the records of the assigned partitions. | `copier`, `divergence`, `positions` |
+//! | It copies the records of the assigned partitions. | `copier`, `baseline`, `divergence`, `positions` |
 //! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `cursors`, `trims`, `promoted` |
 //! | It sends heartbeats. | this one |
 
+mod baseline;
 mod copier;
 mod cursors;
 mod cycle;
@@ -217,6 +218,7 @@ impl Session<'_> {
         let registration = Registration {
             cluster_id: self.kafka.cluster_id().to_owned(),
             filters: self.config.digest_of_filters(),
+            topics: self.config.topic_patterns(),
             interval_ms: self.config.sync_interval.as_millis().try_into().unwrap_or(u32::MAX),
         };
         self.mirror.change(Step::Status(StatusStep::Acquire(registration))).await.map(Some)

@@ -499,11 +499,18 @@ fn mirror_entries_and_states_match_golden_files() {
         since: time,
         sync_point: Some(time),
         detail: "why".to_owned(),
-        trims: [(1, Offset::new(2))].into(),
+        offsets: [(1, Offset::new(2))].into(),
         settings: texts(),
     };
+    let topics = TopicPatterns { included: vec!["*".to_owned()], excluded: vec!["scratch-*".to_owned()] };
+    let retired = RetiredCopy { source: "id".to_owned(), ends: [(1, Offset::new(2))].into() };
     let status = [
-        StatusStep::Acquire(Registration { cluster_id: "kafka".to_owned(), filters: 7, interval_ms: 10_000 }),
+        StatusStep::Acquire(Registration {
+            cluster_id: "kafka".to_owned(),
+            filters: 7,
+            topics,
+            interval_ms: 10_000,
+        }),
         StatusStep::SyncPoint(time),
         StatusStep::Heartbeat { delay: "slow".to_owned() },
         StatusStep::Raise(name.clone(), ChangeKind::Trim, change),
@@ -514,6 +521,7 @@ fn mirror_entries_and_states_match_golden_files() {
         StatusStep::Release,
         StatusStep::Reset,
         StatusStep::Resume,
+        StatusStep::Retire(name.clone(), retired),
     ];
     let define = TopicStep::Define {
         existing: None,

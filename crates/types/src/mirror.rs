@@ -8,7 +8,9 @@ mod status;
 
 pub use self::copy::{CopiedBatches, CursorCopy, MirrorStamp, PartitionCopy, SourceMark, TopicCopy};
 pub use self::op::{CursorUpdate, MirrorOp, PartitionSync, StatusStep, Step, TopicStep};
-pub use self::status::{ChangeKind, Loss, MirrorStatus, PendingChange, Registration};
+pub use self::status::{
+    ChangeKind, Loss, MirrorStatus, PendingChange, Registration, RetiredCopy, TopicPatterns,
+};
 pub use crate::names::MirrorName;
 use crate::{DecodeError, Offset, Reader};
 

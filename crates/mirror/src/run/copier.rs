@@ -8,7 +8,7 @@ use std::time::Duration;
 use duramen_client::ErrorCode;
 use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::mirror::{
-    COPIER_CLIENT_ID, ChangeKind, CopiedBatches, RECORDS_REVERTED, SourceMark, StatusStep,
+    COPIER_CLIENT_ID, ChangeKind, CopiedBatches, PendingChange, RECORDS_REVERTED, SourceMark, StatusStep,
 };
 use duramen_types::{Clock as _, Offset, SystemClock};
 use futures::StreamExt as _;
@@ -61,7 +61,8 @@ enum Finding {
     Nothing,
     Fetched(Fetched),
     OutOfRange,
-    Diverged,
+    /// The logs differ from this offset on, if not earlier.
+    Diverged(Offset),
 }
 
 /// A partition's next position, and the append that leads there.
@@ -146,7 +147,9 @@ impl Lane<'_> {
             let finding = match response.remove(partition) {
                 None => continue,
                 Some(Err(error)) if error.is(ResponseError::OffsetOutOfRange) => Ok(Finding::OutOfRange),
-                Some(Err(Error::Kafka { code: RECORDS_REVERTED, .. })) => Ok(Finding::Diverged),
+                Some(Err(Error::Kafka { code: RECORDS_REVERTED, .. })) => {
+                    Ok(Finding::Diverged(position.tail))
+                }
                 Some(Err(error)) => Err(error),
                 Some(Ok(fetched)) => {
                     if fetched.end().is_some() {
@@ -170,6 +173,7 @@ impl Lane<'_> {
             return Ok(Finding::Fetched(fetched));
         }
         let Some((first, _)) = fetched.batches.first() else { return Ok(Finding::Nothing) };
+        let batch_start = first.offsets.start;
         let mut is_continued = end_of(position).is_continued_by(first);
         // Only the records can tell whether compaction has changed the batch.
         if is_continued && first.mark.checksum != position.mark.checksum {
@@ -187,7 +191,7 @@ impl Lane<'_> {
             // Only a fetch at the tail itself detects a revert of the last record.
             fetched.batches.clear();
         }
-        Ok(if is_continued { Finding::Fetched(fetched) } else { Finding::Diverged })
+        Ok(if is_continued { Finding::Fetched(fetched) } else { Finding::Diverged(batch_start) })
     }
 
     /// A fetch names its topics, so it may have read a new topic of the same name. The broker's metadata would show that by now.
@@ -198,7 +202,7 @@ impl Lane<'_> {
     ) -> Result {
         let has_effect = |finding: &Result<Finding>| match finding {
             Ok(Finding::Fetched(fetched)) => fetched.end().is_some(),
-            other => matches!(other, Ok(Finding::OutOfRange | Finding::Diverged)),
+            other => matches!(other, Ok(Finding::OutOfRange | Finding::Diverged(_))),
         };
         let affected = Vec::from_iter(
             partitions.iter().filter(|(partition, _)| findings.get(partition).is_some_and(has_effect)),
@@ -231,7 +235,7 @@ impl Lane<'_> {
             Finding::Nothing => Ok((position, None)),
             Finding::Fetched(fetched) => self.take_batches(partition, position, fetched, began).await,
             Finding::OutOfRange => self.skip_to_start(partition, position).await,
-            Finding::Diverged => self.freeze(partition, &position).await,
+            Finding::Diverged(from) => self.freeze(partition, &position, from).await,
         }
     }
 
@@ -258,7 +262,7 @@ impl Lane<'_> {
                 .mirror
                 .note(StatusStep::Lose { stream: partition.stream(), id: position.stream, offsets })
                 .await?;
-            self.raise(partition, ChangeKind::Tombstones, detail.to_owned()).await?;
+            self.raise(partition, ChangeKind::Tombstones, pending_change(detail)).await?;
             position.caught_up = now;
         } else if end >= fetched.stable {
             position.caught_up = now;
@@ -304,8 +308,9 @@ impl Lane<'_> {
         };
         let start = bound(Bound::Start).await?;
         if start < position.tail {
-            if bound(Bound::HighWatermark).await? < position.tail {
-                return self.freeze(partition, &position).await;
+            let end = bound(Bound::HighWatermark).await?;
+            if end < position.tail {
+                return self.freeze(partition, &position, end).await;
             }
             return Err(Error::NotReady("its leader has rejected that offset".to_owned()));
         }
@@ -317,39 +322,37 @@ impl Lane<'_> {
             self.session.positions.accepted_losses.update(|count| count + 1);
         }
         // The loss is stored before its gap, so that a crash can't hide it.
-        if position.tail > Offset::ZERO || !position.is_initial {
-            let offsets = position.tail..start;
+        if let Some(first) = position.first_uncopied().filter(|first| *first < start) {
+            let offsets = first..start;
             self.session
                 .mirror
                 .note(StatusStep::Lose { stream: partition.stream(), id: position.stream, offsets })
                 .await?;
             let detail = format!(
-                "Kafka has removed records before they were copied, most recently offsets {} to {} of partition {}",
-                position.tail,
+                "Kafka has removed records before they were copied, most recently offsets {first} to {} of partition {}",
                 start.get() - 1,
                 partition.index
             );
-            self.raise(partition, ChangeKind::Loss, detail).await?;
+            self.raise(partition, ChangeKind::Loss, pending_change(detail)).await?;
         }
         Ok(moved_to(partition, position, start, SourceMark::default(), Vec::new()))
     }
 
-    async fn freeze(&self, partition: &Partition, position: &Position) -> Result<Advance> {
+    async fn freeze(&self, partition: &Partition, position: &Position, from: Offset) -> Result<Advance> {
         let detail = format!(
             "Kafka has lost or replaced records before offset {} of partition {}",
             position.tail, partition.index
         );
-        self.raise(partition, ChangeKind::Diverged, detail.clone()).await?;
+        let offsets = BTreeMap::from([(partition.index, from.min(position.tail))]);
+        self.raise(partition, ChangeKind::Diverged, PendingChange { offsets, ..pending_change(&detail) })
+            .await?;
         self.session.positions.remove_topic(&partition.topic);
         Err(Error::NotReady(detail))
     }
 
-    async fn raise(&self, partition: &Partition, kind: ChangeKind, detail: String) -> Result {
+    async fn raise(&self, partition: &Partition, kind: ChangeKind, change: PendingChange) -> Result {
         self.session.positions.needs_refresh.set(true);
-        self.session
-            .mirror
-            .note(StatusStep::Raise(partition.topic.clone(), kind, pending_change(detail)))
-            .await
+        self.session.mirror.note(StatusStep::Raise(partition.topic.clone(), kind, change)).await
     }
 
     /// Each append has its index in `results`.
@@ -434,7 +437,7 @@ async fn validate_epochs(
                 "its leader has epoch {current}, but the copy has records of epoch {epoch}"
             ))),
             Ok(found) if end_of(position).is_within(found) => continue,
-            found => found.map(|_| Finding::Diverged),
+            found => found.map(|found| Finding::Diverged(found.map_or(position.tail, |(_, end)| end))),
         };
         findings.insert(partition.clone(), finding);
     }

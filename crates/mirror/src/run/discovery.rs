@@ -16,6 +16,7 @@ use kafka_protocol::ResponseError;
 use tokio::time::Instant;
 
 use super::Session;
+use super::baseline::Baselines;
 use super::deletions::Deletions;
 use super::positions::{Position, TopicFacts, Validation};
 use super::promoted::PromotedTopics;
@@ -121,11 +122,12 @@ impl<'a> Discovery<'a> {
         }
 
         let mut copies = std::mem::take(&mut view.topics);
+        let baselines = Baselines::new(&view.status);
         let mut assigned = BTreeMap::new();
         for (name, outcome) in outcomes {
             match (outcome, copies.remove(&name).filter(TopicCopy::is_complete)) {
                 (Ok(Outcome::Copied(facts)), Some(copy)) => {
-                    assigned.extend(positions_of(&view, &name, &copy, facts));
+                    assigned.extend(positions_of(&view, &baselines, &name, &copy, facts));
                     view.topics.insert(name, copy);
                 }
                 (Ok(Outcome::Copied(_)), None) => {
@@ -402,6 +404,7 @@ fn disagreement(name: &StreamName) -> Error {
 /// The stored positions of the partitions that have a leader.
 fn positions_of(
     view: &View,
+    baselines: &Baselines<'_>,
     name: &StreamName,
     copy: &TopicCopy,
     topic: TopicFacts,
@@ -414,7 +417,7 @@ fn positions_of(
             leader: view.metadata.leader(&partition).ok()?.clone(),
             tail: stored.offsets.end,
             mark: stored.mark,
-            is_initial: view.status.sync_point.is_none() && stored.created > view.status.reset,
+            baseline: baselines.of(&partition, copy),
             validation: Validation::Epoch,
             confirmed: None,
             caught_up: view.status.sync_point.unwrap_or_default().max(stored.created),

@@ -45,8 +45,8 @@ pub(super) struct Position {
     pub(super) leader: Leader,
     pub(super) tail: Offset,
     pub(super) mark: SourceMark,
-    /// No sync point has promised the records that the source removed before the first fetch.
-    pub(super) is_initial: bool,
+    /// See [`Baselines::of`](super::baseline::Baselines::of).
+    pub(super) baseline: Option<Offset>,
     pub(super) validation: Validation,
     /// When the last fetch began that has found the tail valid, and the source's last stable offset then.
     pub(super) confirmed: Option<(Instant, Offset)>,
@@ -58,6 +58,12 @@ pub(super) struct Position {
 }
 
 impl Position {
+    /// The offset from which records are lost if the source has removed them.
+    pub(super) fn first_uncopied(&self) -> Option<Offset> {
+        let has_begun = self.tail > Offset::ZERO || self.confirmed.is_some();
+        if has_begun { Some(self.tail) } else { self.baseline }
+    }
+
     fn is_in(&self, (address, number): &LaneId) -> bool {
         self.stream.get() % LANES_PER_BROKER == *number && self.leader.address == *address
     }
@@ -93,7 +99,7 @@ impl Positions {
             // A recovered shard may have lost records. If it has more, an append is in flight.
             let is_intact = before.get(&partition).is_some_and(|tail| *tail <= new.tail);
             if is_intact && old.has_assignment_of(new) && !old.is_suspended {
-                *new = Position { topic: new.topic, is_initial: new.is_initial, ..old };
+                *new = Position { topic: new.topic, baseline: new.baseline, ..old };
             } else {
                 new.caught_up = new.caught_up.max(old.caught_up);
                 new.error = old.error;
@@ -126,7 +132,7 @@ impl Positions {
             return;
         };
         match result {
-            Ok(new) => *current = Position { topic: current.topic, is_initial: current.is_initial, ..new },
+            Ok(new) => *current = Position { topic: current.topic, baseline: current.baseline, ..new },
             Err(error) => {
                 self.note_error(&error);
                 current.is_suspended = true;

@@ -33,7 +33,7 @@ pub(super) async fn plan(
         let stored = view.topics.get(&partition.topic)?.partitions.get(&partition.index)?;
         // A long cycle has older start offsets than a pending change may have.
         let pending = view.status.pending.get(&(partition.topic.clone(), ChangeKind::Trim));
-        let deferred = pending.and_then(|change| change.trims.get(&partition.index));
+        let deferred = pending.and_then(|change| change.offsets.get(&partition.index));
         let start = *start.min(watermarks.get(partition)?).max(deferred.unwrap_or(&Offset::ZERO));
         (start > stored.offsets.start).then_some((partition, stored, start))
     });
@@ -66,7 +66,7 @@ pub(super) async fn plan(
                 counted(offsets, "offset"),
                 counted(trims.len(), "partition")
             );
-            PendingChange { trims, ..pending_change(detail) }
+            PendingChange { offsets: trims, ..pending_change(detail) }
         });
         session.mirror.set_pending(&view.status, topic, ChangeKind::Trim, change).await?;
     }
@@ -94,7 +94,7 @@ async fn decide(
     let pending = |kind| view.status.pending.get(&(partition.topic.clone(), kind));
     if session.config.accepts_changes_of(partition.topic.as_str()) {
         return Ok(Decision::Trim);
-    } else if pending(ChangeKind::Trim).is_some_and(|change| change.trims.contains_key(&partition.index)) {
+    } else if pending(ChangeKind::Trim).is_some_and(|change| change.offsets.contains_key(&partition.index)) {
         // It waits for the operator even after its records have grown old.
         return Ok(Decision::Defer);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duramen_types::mirror::{MirrorStatus, PendingChange, StatusStep};
+use duramen_types::mirror::{ChangeKind, MirrorStatus, PendingChange, StatusStep, TopicPatterns};
 use duramen_types::{HybridTime, Offset};
 
 use super::{MirrorId, require};
@@ -38,6 +38,9 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
             if earlier.filters != registration.filters || earlier.cluster_id != registration.cluster_id {
                 reset(status, time);
             }
+            if earlier.cluster_id != registration.cluster_id {
+                status.synced_topics = TopicPatterns::default();
+            }
             status.generation = time;
             status.heartbeat = time;
         }
@@ -49,19 +52,34 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::SyncPoint(point) if (status.reset..=time).contains(point) => {
             status.sync_point = status.sync_point.max(Some(*point));
             status.delay.clear();
+            status.synced_topics.clone_from(&status.registration.topics);
+            let mut retired = std::mem::take(&mut status.retired);
+            retired.retain(|topic, _| status.freeze_of(topic).is_some() || status.skip_of(topic).is_some());
+            status.retired = retired;
         }
         StatusStep::SyncPoint(_) => {}
         StatusStep::Reset => reset(status, time),
+        StatusStep::Retire(topic, copy) => {
+            // The limit must not block an acceptance. Without the entry, the replacement counts its losses from offset 0.
+            if check_limit(status.retired.len(), "retired copies", MAX_MIRROR_ITEMS).is_ok() {
+                status.retired.insert(topic.clone(), copy.clone());
+            }
+            reset(status, time);
+        }
         StatusStep::Raise(topic, ..) if status.promoted.contains(topic) => {}
         StatusStep::Raise(topic, kind, change) => {
             check_limit(status.pending.len(), "pending changes", MAX_MIRROR_ITEMS)?;
             let replaced = status.freeze_of(topic).filter(|_| kind.freezes()).unwrap_or(*kind);
-            let earlier = status.pending.remove(&(topic.clone(), replaced));
-            let (since, sync_point) =
-                earlier.map_or((time, status.sync_point), |earlier| (earlier.since, earlier.sync_point));
-            status
-                .pending
-                .insert((topic.clone(), *kind), PendingChange { since, sync_point, ..change.clone() });
+            let mut change = PendingChange { since: time, sync_point: status.sync_point, ..change.clone() };
+            if let Some(earlier) = status.pending.remove(&(topic.clone(), replaced)) {
+                change.since = earlier.since;
+                change.sync_point = earlier.sync_point;
+                // Each partition reports its own divergence.
+                if *kind == ChangeKind::Diverged {
+                    change.offsets.extend(earlier.offsets);
+                }
+            }
+            status.pending.insert((topic.clone(), *kind), change);
         }
         StatusStep::Clear(topic, kind) => _ = status.pending.remove(&(topic.clone(), *kind)),
         StatusStep::Skip(skipped) => status.skipped.clone_from(skipped),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::status::{decode_texts, encode_texts};
-use super::{ChangeKind, MirrorName, PendingChange, Registration, offset};
+use super::{ChangeKind, MirrorName, PendingChange, Registration, RetiredCopy, offset};
 use crate::kafka::{CommittedOffset, TopicConfig};
 use crate::{
     Choice as _, CursorName, DecodeError, HybridTime, Offset, Reader, StreamConfig, StreamId, StreamName,
@@ -59,6 +59,8 @@ pub enum StatusStep {
     },
     /// Lets a paused or promoted mirror run again. The process that held it must acquire it again.
     Resume,
+    /// Clears the sync point, and remembers a frozen copy that is about to be deleted.
+    Retire(StreamName, RetiredCopy),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,6 +138,7 @@ impl StatusStep {
                 out.u8(10).list(topics, |out, topic| out.text(topic.as_str())).bool(*is_all)
             }
             Self::Resume => out.u8(11),
+            Self::Retire(topic, copy) => copy.encode(out.u8(12).text(topic.as_str())),
         }
     }
 
@@ -156,6 +159,7 @@ impl StatusStep {
             },
             10 => Self::Promote { topics: reader.set(Reader::parsed)?, is_all: reader.bool()? },
             11 => Self::Resume,
+            12 => Self::Retire(reader.parsed()?, RetiredCopy::decode(reader)?),
             other => return reader.invalid(format!("unknown step {other} for the status of a mirror")),
         })
     }

@@ -51,8 +51,8 @@ pub struct PendingChange {
     pub since: HybridTime,
     pub sync_point: Option<HybridTime>,
     pub detail: String,
-    /// The source's start offsets, by partition.
-    pub trims: BTreeMap<u32, Offset>,
+    /// By partition, the source's start offsets of a trim, or the first offsets that are known to have diverged.
+    pub offsets: BTreeMap<u32, Offset>,
     pub settings: BTreeMap<String, String>,
 }
 
@@ -61,7 +61,7 @@ impl PendingChange {
         out.time(self.since)
             .option(self.sync_point.as_ref(), |out, time| _ = out.time(*time))
             .text(&self.detail);
-        out.list(&self.trims, |out, (index, to)| out.u32(*index).u64(to.get()));
+        encode_offsets(&self.offsets, out);
         encode_texts(&self.settings, out)
     }
 
@@ -70,7 +70,7 @@ impl PendingChange {
             since: reader.time()?,
             sync_point: reader.option(Reader::time)?,
             detail: reader.parsed()?,
-            trims: reader.sorted(|reader| Ok((reader.u32()?, offset(reader)?)))?,
+            offsets: decode_offsets(reader)?,
             settings: decode_texts(reader)?,
         })
     }
@@ -85,23 +85,66 @@ pub struct Loss {
     pub end: Offset,
 }
 
+/// What a deleted copy had. Its replacement doesn't count those offsets as lost.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RetiredCopy {
+    /// The source's topic id.
+    pub source: String,
+    /// By partition, the offset up to which the copy had that topic's records.
+    pub ends: BTreeMap<u32, Offset>,
+}
+
+impl RetiredCopy {
+    pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        encode_offsets(&self.ends, out.text(&self.source))
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { source: reader.parsed()?, ends: decode_offsets(reader)? })
+    }
+}
+
+/// The patterns that select a mirror's topics.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TopicPatterns {
+    pub included: Vec<String>,
+    pub excluded: Vec<String>,
+}
+
+impl TopicPatterns {
+    fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.list(&self.included, |out, pattern| out.text(pattern));
+        out.list(&self.excluded, |out, pattern| out.text(pattern))
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { included: reader.list(Reader::parsed)?, excluded: reader.list(Reader::parsed)? })
+    }
+}
+
 /// The configuration of the process that has acquired a mirror.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Registration {
     pub cluster_id: String,
     /// A digest of the filters. A sync point is valid only for the filters with which it was reached.
     pub filters: u64,
+    pub topics: TopicPatterns,
     /// The time between two heartbeats, and between two sync points.
     pub interval_ms: u32,
 }
 
 impl Registration {
     pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        out.text(&self.cluster_id).u64(self.filters).u32(self.interval_ms)
+        self.topics.encode(out.text(&self.cluster_id).u64(self.filters)).u32(self.interval_ms)
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { cluster_id: reader.parsed()?, filters: reader.u64()?, interval_ms: reader.u32()? })
+        Ok(Self {
+            cluster_id: reader.parsed()?,
+            filters: reader.u64()?,
+            topics: TopicPatterns::decode(reader)?,
+            interval_ms: reader.u32()?,
+        })
     }
 }
 
@@ -125,6 +168,10 @@ pub struct MirrorStatus {
     pub skipped: BTreeMap<String, String>,
     /// By the name of the partition's stream.
     pub losses: BTreeMap<StreamName, Loss>,
+    /// The topics that the last sync point on this source has selected, even if it was cleared since.
+    pub synced_topics: TopicPatterns,
+    /// The frozen copies that were deleted, until a sync point covers their replacements.
+    pub retired: BTreeMap<StreamName, RetiredCopy>,
     /// The topics that are no longer mirrored.
     pub promoted: BTreeSet<StreamName>,
     /// The whole mirror was promoted.
@@ -170,6 +217,11 @@ impl MirrorStatus {
         later.take_while(move |((name, _), _)| name == topic).map(|((_, kind), change)| (*kind, change))
     }
 
+    /// Why the topic is skipped, if it is.
+    pub fn skip_of(&self, topic: &StreamName) -> Option<&String> {
+        self.skipped.get(&format!("topic {topic}"))
+    }
+
     /// Why the topic is frozen, if it is.
     pub fn freeze_of(&self, topic: &StreamName) -> Option<ChangeKind> {
         self.pending_of(topic).map(|(kind, _)| kind).find(|kind| kind.freezes())
@@ -187,6 +239,8 @@ impl MirrorStatus {
         out.list(&self.losses, |out, (name, loss)| {
             out.text(name.as_str()).u64(loss.offsets).u64(loss.stream.get()).u64(loss.end.get())
         });
+        self.synced_topics.encode(out);
+        out.list(&self.retired, |out, (topic, copy)| copy.encode(out.text(topic.as_str())));
         out.list(&self.promoted, |out, topic| out.text(topic.as_str())).bool(self.has_ended)
     }
 
@@ -214,6 +268,8 @@ impl MirrorStatus {
                     },
                 ))
             })?,
+            synced_topics: TopicPatterns::decode(reader)?,
+            retired: reader.sorted(|reader| Ok((reader.parsed()?, RetiredCopy::decode(reader)?)))?,
             promoted: reader.set(Reader::parsed)?,
             has_ended: reader.bool()?,
         })
@@ -226,4 +282,12 @@ pub(super) fn encode_texts<'a>(texts: &BTreeMap<String, String>, out: &'a mut Wr
 
 pub(super) fn decode_texts(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>, DecodeError> {
     reader.sorted(|reader| Ok((reader.parsed()?, reader.parsed()?)))
+}
+
+fn encode_offsets<'a>(offsets: &BTreeMap<u32, Offset>, out: &'a mut Writer) -> &'a mut Writer {
+    out.list(offsets, |out, (index, offset)| out.u32(*index).u64(offset.get()))
+}
+
+fn decode_offsets(reader: &mut Reader<'_>) -> Result<BTreeMap<u32, Offset>, DecodeError> {
+    reader.sorted(|reader| Ok((reader.u32()?, offset(reader)?)))
 }

@@ -1,0 +1,36 @@
+//! Decides which records a new copy is expected to have. If Kafka has removed one of them, that is a loss.
+//!
+//! A backup begins with whatever Kafka has at that time. From its first sync point on, it owes every record of every selected topic,
+//! including the topics that are created later.
+
+use duramen_types::Offset;
+use duramen_types::mirror::{MirrorStatus, TopicCopy};
+
+use crate::config::{Patterns, selects_topic};
+use crate::kafka::Partition;
+
+pub(super) struct Baselines<'a> {
+    status: &'a MirrorStatus,
+    included: Patterns,
+    excluded: Patterns,
+}
+
+impl<'a> Baselines<'a> {
+    pub(super) fn new(status: &'a MirrorStatus) -> Self {
+        let synced = status.synced_topics.clone();
+        Self { status, included: synced.included.into(), excluded: synced.excluded.into() }
+    }
+
+    /// The first offset that the partition's copy must have, or `None` if it may start anywhere.
+    pub(super) fn of(&self, partition: &Partition, copy: &TopicCopy) -> Option<Offset> {
+        if let Some(retired) = self.status.retired.get(&partition.topic) {
+            let is_same_topic = copy.topic.config.mirror_source() == Some(retired.source.as_str());
+            let end = retired.ends.get(&partition.index).filter(|_| is_same_topic);
+            return Some(end.copied().unwrap_or_default());
+        }
+        // An earlier sync point may have covered a copy that the filters have excluded for a while.
+        let predates_reset = copy.partitions.values().any(|stored| stored.created <= self.status.reset);
+        let was_selected = selects_topic(&self.included, &self.excluded, partition.topic.as_str());
+        (predates_reset || was_selected).then_some(Offset::ZERO)
+    }
+}
