@@ -105,13 +105,7 @@ impl Comparison<'_> {
             let pair = heads
                 .each_mut()
                 .map(|head| head.take_if(|(own, _)| *own == offset).map(|(_, record)| record));
-            let problem = match &pair {
-                [Some(ours), Some(theirs)] => (ours != theirs).then_some("differs"),
-                _ if self.is_compacted => None,
-                [Some(_), None] => Some("is only in the copy"),
-                [None, _] => Some("is only on Kafka"),
-            };
-            if let Some(problem) = problem {
+            if let Some(problem) = difference(&pair, self.is_compacted) {
                 return Ok((records, Some(format!("the record at offset {offset} {problem}"))));
             }
             records += 1;
@@ -144,6 +138,16 @@ impl Comparison<'_> {
     }
 }
 
+/// Compares what the copy and Kafka have at one offset. Kafka's cleaner removes records without a key, but our compaction never does.
+fn difference(pair: &[Option<Record>; 2], is_compacted: bool) -> Option<&'static str> {
+    match pair {
+        [Some(ours), Some(theirs)] => (ours != theirs).then_some("differs"),
+        [Some(_), None] if !is_compacted => Some("is only in the copy"),
+        [None, Some(theirs)] if !is_compacted || theirs.key.is_none() => Some("is only on Kafka"),
+        _ => None,
+    }
+}
+
 /// For each key's hash, the offset of its latest value in the copy and on Kafka.
 #[derive(Default)]
 struct LatestValues(HashMap<blake3::Hash, [Option<Offset>; 2]>);
@@ -155,5 +159,18 @@ impl LatestValues {
                 self.0.entry(blake3::hash(key)).or_default()[side] = value.as_ref().map(|_| offset);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compaction_excuses_no_keyless_record_that_the_copy_lacks() {
+        let keyless = Record::default();
+        let keyed = Record { key: Some("key".into()), ..Record::default() };
+        let pairs = [[None, Some(keyless.clone())], [Some(keyless), None], [None, Some(keyed)]];
+        assert_eq!(pairs.map(|pair| difference(&pair, true).is_some()), [true, false, false]);
     }
 }
