@@ -14,7 +14,7 @@ from processes import DEADLINE_SECONDS, CommandError, wait_for, wait_until_equal
 from raw import EARLIEST, LATEST, RawClient
 from test_compaction import now
 from test_mirror import begin
-from transactional import values_of
+from transactional import RawProducer, values_of
 
 pytestmark = pytest.mark.slow
 DAY_MS = 86_400_000
@@ -341,3 +341,26 @@ def test_write_to_a_promoted_topic_is_found_after_a_restart(kafka, client, mirro
     mirror.once()
     kafka.client.produce(topic, batch(["late"]))
     fails("from after its promotion", mirror.once)
+
+
+def test_restore_warns_of_an_open_transaction(client, mirror, topic):
+    client.create(topic)
+    producer = RawProducer(client, topic)
+    producer.write(topic, "open")
+    client.produce(topic, batch(["later"]))
+    result = mirror.ctl("restore", topic)
+    producer.abort()
+    assert result["records"] == 1 and has_warning(result, "still open")
+
+
+def test_interrupted_restore_continues_after_its_copy_is_deleted(kafka, mirror, topic, group, copied):
+    kafka.client.produce(topic, batch(["x" * 5000]))
+    mirror.once()
+    kafka.client.delete(topic)
+    wait_for("the deletion", lambda: topic not in kafka.client.topics())
+    fails("exit code 3", mirror.ctl, "restore", topic, "--set=max.message.bytes=1000")
+    fails("frozen", mirror.once)
+    mirror.ctl("accept", topic, "--yes")
+    fails("has not finished", mirror.once)
+    mirror.ctl("restore", topic, "--set=max.message.bytes=100000")
+    assert (kafka.client.values(topic), kafka.client.committed(group)) == ([*copied, "x" * 5000], {0: (4, "")})

@@ -18,6 +18,7 @@ use crate::settings::{self, CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS, Setti
 use crate::{Config, Error, Mirror, Result, Status};
 
 const DEFAULT_REPLICATION_FACTOR: u64 = 3;
+const TRANSACTIONS_PER_PAGE: u32 = 1000;
 /// Duramen's defaults, where the target's might delete records.
 const DEFAULTS: [(&str, &str); 3] =
     [(CLEANUP_POLICY, "delete"), (RETENTION_MS, "-1"), (RETENTION_BYTES, "-1")];
@@ -151,6 +152,7 @@ impl Planner<'_> {
             plan.warnings.push("a schema registry reuses the ids of the schemas that are not restored, and Redpanda's ignores records whose offsets have changed".to_owned());
         }
         let Some(name) = copy.topic.config.mirror().and_then(|name| name.parse().ok()) else {
+            self.warn_of_open_transactions().await?;
             return self.check_ordinary_source().await;
         };
         copy.partitions
@@ -211,6 +213,29 @@ impl Planner<'_> {
             plan.source
         );
         self.require_force(what, "choose another time with --as-of, or add --force")
+    }
+
+    /// The restored state lacks the records of a transaction that may still commit. A mirrored topic has no transactions.
+    async fn warn_of_open_transactions(&mut self) -> Result {
+        let Restore { client, plan, .. } = &mut self.restore;
+        let mut token = None;
+        loop {
+            let page = client.list_transactions(TRANSACTIONS_PER_PAGE, token.as_deref()).await?;
+            let open = page.items.iter().find(|transaction| {
+                transaction.started <= plan.as_of
+                    && transaction.partitions.iter().any(|partition| partition.topic == plan.source.as_str())
+            });
+            plan.warnings.extend(open.map(|transaction| {
+                format!(
+                    "transaction {:?} is still open in {}, so its records may not be restored; stop the producers, and wait for it to end",
+                    transaction.transactional_id, plan.source
+                )
+            }));
+            token = page.next;
+            if open.is_some() || token.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// A stream may have kept the mirror from copying Kafka's topic of the same name.
