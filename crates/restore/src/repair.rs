@@ -163,7 +163,7 @@ async fn run(store: &Store, data: &Path, options: &RepairOptions, may_split: boo
         damage,
         removed: copies.removed,
         left: copies.left,
-        unread: found.unread,
+        unread: found.unread.or_else(|| recovered.unread()),
         notes: copies.notes.into_iter().chain(recovered.notes()).collect(),
     };
     let has_transactions = archived

@@ -147,14 +147,14 @@ pub fn salvage(
 }
 
 /// Converts a read error into a reason for the report, and passes any other error through.
-fn read_error_reason(error: Error) -> Result<String, Error> {
+pub(crate) fn read_error_reason(error: Error) -> Result<String, Error> {
     match error {
         Error::Io { action: "read", source, .. } => Ok(format!("cannot read the file: {source}")),
         error => Err(error),
     }
 }
 
-fn visit_records(
+pub(crate) fn visit_records(
     frame: &Frame,
     path: &Path,
     visit: &mut dyn FnMut(&Path, u64, Record) -> Result<(), Error>,
@@ -192,7 +192,7 @@ fn visit_entries(
 
 /// Opens the segments whose headers are valid, and reports the others as corrupt. With `repair_headers`, a segment whose header has one
 /// flipped bit is returned too, with the repaired header.
-fn open_all(
+pub(crate) fn open_all(
     disk: &dyn Disk,
     dir: &Path,
     report: &mut Report,

@@ -383,7 +383,7 @@ pub(crate) fn repaired(report: &RepairReport) -> String {
     if let Some(file) = &report.unread {
         line!(
             text,
-            "GONE: {} held the newest entries and can't be read; an unknown number of unarchived entries are lost",
+            "GONE: {} is not fully readable, so an unknown number of the newest unarchived entries may be lost",
             file.display()
         );
     }

@@ -24,7 +24,7 @@ pub struct RepairReport {
     pub shards: Vec<RepairedShard>,
     /// Entries that once existed, and are neither in the archive nor recoverable from the WAL.
     pub gone: Vec<Gone>,
-    /// The newest WAL file, if it was unreadable. Any entries that only it held are lost, and can't be identified.
+    /// A WAL file whose unreadable part may have held the last entries of a shard. Those are lost, and can't be identified.
     pub unread: Option<PathBuf>,
     pub notes: Vec<String>,
     /// The directory that the corrupt WAL was moved to.

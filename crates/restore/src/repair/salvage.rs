@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use duramen_types::{ControlOp, Entry, EntryBody, EntryHead, EntryId, Index, ShardId, Term};
-use duramen_wal::{Disk, Record};
+use duramen_wal::{Disk, LogEnds, Record};
 
 use crate::Result;
 
@@ -15,6 +15,8 @@ use crate::Result;
 pub(super) struct RecoveredWal {
     shards: BTreeMap<ShardId, RecoveredShard>,
     undecodable: u64,
+    /// The shards that may have had later entries in a lost frame, each with that frame's segment.
+    unknown_ends: BTreeMap<ShardId, PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +43,11 @@ pub(super) fn salvage(
         found.take(record, archived);
         Ok(())
     })?;
+    let ends = LogEnds::read(disk, wal)?;
+    for &shard in archived.keys() {
+        found.extend_end(shard, ends.end_of(shard));
+        found.unknown_ends.extend(ends.unknown_after(shard).map(|file| (shard, file.to_owned())));
+    }
     Ok(found)
 }
 
@@ -140,6 +147,11 @@ impl RecoveredWal {
         self.shards.get(&shard)?.committed
     }
 
+    /// The segment whose lost frames may have had entries that can't be identified.
+    pub(super) fn unread(&self) -> Option<PathBuf> {
+        self.unknown_ends.values().next().cloned()
+    }
+
     /// Notes for the repair report.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
@@ -155,7 +167,13 @@ impl RecoveredWal {
         if self.undecodable > 0 {
             notes.push(format!("{} entries in valid frames can't be decoded", self.undecodable));
         }
-        notes.push("a corrupt frame may have contained further entries that can't be identified".to_owned());
+        if !self.unknown_ends.is_empty() {
+            let shards = Vec::from_iter(self.unknown_ends.keys().map(ToString::to_string));
+            notes.push(format!(
+                "these shards have written nothing after the last corrupt frame, so they may have lost their last entries: {}",
+                shards.join(", ")
+            ));
+        }
         notes
     }
 }

@@ -155,6 +155,28 @@ async fn repair_reports_exact_range_of_lost_entries() {
 }
 
 #[tokio::test]
+async fn loss_of_the_last_entry_of_a_shard_is_reported() {
+    for is_sealed in [true, false] {
+        let world = world().await;
+        let dir = tempfile::tempdir().unwrap();
+        node(&world, dir.path());
+        if !is_sealed {
+            let found = duramen_wal::inspect(&RealDisk, &dir.path().join("wal")).unwrap();
+            let last = found.segments.last().unwrap();
+            let file = std::fs::File::options().write(true).open(&last.path).unwrap();
+            file.set_len(last.good_through).unwrap();
+        }
+        let lost = world.logs[1].last().unwrap().id.index;
+        damage(dir.path(), 1, lost);
+        let report = repair(&world.store, dir.path(), &RepairOptions::default()).await.unwrap();
+        // Only a footer can identify the entry.
+        let gone = report.gone.first().map(|gone| gone.first..gone.end);
+        assert_eq!(gone, is_sealed.then_some(lost..world.end(1)));
+        assert_eq!((report.unread.is_none(), report.lost_nothing()), (is_sealed, false));
+    }
+}
+
+#[tokio::test]
 async fn repair_keeps_intact_entry_in_corrupt_frame() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
