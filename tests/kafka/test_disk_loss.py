@@ -95,6 +95,24 @@ def test_partial_deletion_of_a_recovered_topic_can_be_undone(node, client, topic
     assert [client.values(topic, index) for index in range(PARTITIONS)] == expected == [[], [], values[2], []]
 
 
+def test_offsets_that_their_group_has_lost_are_reported(node, client, topic):
+    groups = numbered("group", 4)
+    for name in "early", topic:
+        node.append(name, ["x"])
+    for group in groups:
+        client.commit(group, "early", 1)
+    node.ctl("archive", "flush")
+    for group in groups:
+        client.commit(group, topic, 1)
+    append_archived(node, topic)
+    found = lose_disk(node)["not_in_group"]
+    assert (found["topic"], found["partitions"]) == (topic, [0])
+    for group in groups:
+        node.ctl("group", "reset", group, "--topic", topic, "--to-end", "--yes")
+        client.delete_group(group)
+    assert node.ctl_json("cursor", "list", topic) == []
+
+
 def test_undeleted_topic_is_whole(node, client, topic):
     values = filled_topic(client, topic)
     client.delete(topic)

@@ -1,8 +1,9 @@
 //! Reports the topics whose shards disagree, because a restore ends each shard at a different time (ADR 36).
 
 use duramen_archive::BranchView;
-use duramen_state::{Disagreement, DisagreementKind, ShardState, find_disagreements};
+use duramen_state::{Disagreement, DisagreementKind, ShardState, find_disagreements, find_unlisted_offsets};
 use duramen_text::when;
+use duramen_types::kafka::GroupId;
 use duramen_types::{FeatureLevel, ShardId, StreamName, TenantName, counted};
 use serde::Serialize;
 
@@ -11,7 +12,7 @@ use crate::{Plan, Result, plan};
 /// A message names this many partitions.
 const MAX_LISTED_PARTITIONS: usize = 8;
 
-/// Partitions of a restored topic that disagree with its partition 0.
+/// Partitions of a restored topic that disagree with its partition 0, or with a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct TopicDisagreement {
@@ -19,7 +20,7 @@ pub struct TopicDisagreement {
     pub topic: StreamName,
     pub kind: &'static str,
     pub partitions: Vec<u32>,
-    /// The number of records that these partitions have, or had when they were deleted.
+    /// The number of records that these partitions have, or had when they were deleted. It is 0 for a group's offsets.
     pub records: u64,
     /// What has happened, and what to do about it.
     pub message: String,
@@ -45,7 +46,22 @@ pub async fn topic_disagreements(view: &BranchView, plan: &Plan) -> Result<Vec<T
 
 /// `states` are those of all data shards, in order.
 pub(crate) fn compare(states: &[ShardState]) -> Vec<TopicDisagreement> {
-    find_disagreements(&states.iter().collect::<Vec<_>>()).into_iter().map(describe).collect()
+    let states = Vec::from_iter(states);
+    let is_lost = |shard, time| states.iter().any(|state| state.shard() == shard && state.time() < time);
+    let unlisted = find_unlisted_offsets(&states, is_lost).into_iter();
+    let groups = unlisted.map(|((group, topic), partitions)| describe_unlisted(group, topic, partitions));
+    find_disagreements(&states).into_iter().map(describe).chain(groups).collect()
+}
+
+fn describe_unlisted(group: GroupId, topic: StreamName, partitions: Vec<u32>) -> TopicDisagreement {
+    let GroupId { tenant, name } = group;
+    let message = format!(
+        "topic {tenant}/{topic}: group {:?} has offsets in {}, but doesn't list the topic, so a reset or a deletion of the group would \
+         miss them. Let its consumers commit there first, or run `duramenctl group reset` with `--topic {topic}`",
+        name.as_str(),
+        name_partitions(&partitions)
+    );
+    TopicDisagreement { tenant, topic, kind: "not_in_group", partitions, records: 0, message }
 }
 
 fn describe(found: Disagreement) -> TopicDisagreement {

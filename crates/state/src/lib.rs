@@ -27,6 +27,7 @@ mod shard;
 mod snapshot;
 mod stream;
 mod transactions;
+mod unlisted_offsets;
 mod window;
 
 pub use compaction::{Compaction, Image};
@@ -56,6 +57,7 @@ pub use transactions::{
     Decisions, LastDecision, Links, OpenTransaction, OpenTransactions, Participant, Settlement, Transactions,
     Verdict,
 };
+pub use unlisted_offsets::find_unlisted_offsets;
 pub use window::{Rescued, Window, WindowState};
 
 #[cfg(test)]

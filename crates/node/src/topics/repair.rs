@@ -2,14 +2,15 @@
 //!
 //! The [reconciler](super::reconciler) makes partitions follow partition 0. This job covers the cases in which partition 0 doesn't know them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_api::StreamRef;
 use duramen_api::placement::TornTopic;
-use duramen_state::{Disagreement, DisagreementKind, Selection, ShardState, find_disagreements};
-use duramen_types::kafka::{GroupId, KafkaOp, Topic, TopicConfig};
-use duramen_types::{HybridTime, StreamConfig, StreamName, counted};
+use duramen_state::{
+    Disagreement, DisagreementKind, Selection, ShardState, find_disagreements, find_unlisted_offsets,
+};
+use duramen_types::kafka::{KafkaOp, Topic, TopicConfig};
+use duramen_types::{HybridTime, StreamConfig, counted};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
@@ -107,8 +108,12 @@ async fn repair_all(directory: &Directory) -> KafkaResult<()> {
 
 async fn scan(directory: &Directory) -> KafkaResult<Vec<Disagreement>> {
     let states = directory.states().latest_of_all(Selection::AllStreams).await?;
-    let locks: Vec<_> = states.iter().map(StateRef::get).collect();
-    Ok(find_disagreements(&locks.iter().map(|state| &**state).collect::<Vec<_>>()))
+    Ok(with_locked(&states, find_disagreements))
+}
+
+fn with_locked<T>(states: &[StateRef], read: impl FnOnce(&[&ShardState]) -> T) -> T {
+    let locks = Vec::from_iter(states.iter().map(StateRef::get));
+    read(&Vec::from_iter(locks.iter().map(|state| &**state)))
 }
 
 /// Adds a topic to a group again if the group's shard has lost that change, but a partition still has the offset. A reset or a deletion of
@@ -116,45 +121,16 @@ async fn scan(directory: &Directory) -> KafkaResult<Vec<Disagreement>> {
 async fn add_lost_group_topics(directory: &Directory) -> KafkaResult<()> {
     let shards = &directory.local.shards;
     let states = directory.states().latest_of_all(Selection::AllStreamsAndGroups).await?;
-    let mut lost = BTreeSet::new();
-    for (group, topic, committed) in unlisted_cursors(&states) {
-        let own = shards.route_group(&group).id();
-        // Any other one belongs to a native consumer of the same name, and must not expire with the group.
-        if shards.loss_at(committed, |shard| shard == own).is_some() {
-            lost.insert((group, topic));
-        }
-    }
-    for (group, topic) in lost {
+    // The placement is in shard 0, so it is read before the other states are locked.
+    let Some(placement) = shards.stored_placement() else { return Ok(()) };
+    let is_lost = |own, time| placement.losses.at(time, |shard| shard == own).is_some();
+    let unlisted = with_locked(&states, |states| find_unlisted_offsets(states, is_lost));
+    for (group, topic) in unlisted.into_keys() {
         let shard = shards.route_group(&group);
         let name = StreamRef { tenant: group.tenant.clone(), name: topic.clone() };
         directory.catalog.change_in(shard, KafkaOp::AddGroupTopic { group, topic }.into(), &name).await?;
     }
     Ok(())
-}
-
-/// The cursors that have a group's name, in the topics that it doesn't list. Each comes with its topic and the time of its last commit.
-fn unlisted_cursors(states: &[StateRef]) -> Vec<(GroupId, StreamName, HybridTime)> {
-    let mut listed = BTreeMap::<GroupId, BTreeSet<StreamName>>::new();
-    for state in states {
-        let state = state.get();
-        for (id, group) in state.kafka().groups.iter() {
-            listed.insert(id.clone(), group.topics.clone());
-        }
-    }
-    let mut unlisted = Vec::new();
-    for state in states {
-        let state = state.get();
-        for (_, stream) in state.streams() {
-            let topic = stream.name.topic();
-            for (name, cursor) in &stream.cursors {
-                let group = GroupId { tenant: stream.tenant.clone(), name: name.clone() };
-                if !topic.is_system() && listed.get(&group).is_some_and(|topics| !topics.contains(&topic)) {
-                    unlisted.push((group, topic.clone(), cursor.committed));
-                }
-            }
-        }
-    }
-    unlisted
 }
 
 /// Gives partition 0 the description that only other partitions have.
