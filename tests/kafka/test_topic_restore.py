@@ -67,6 +67,22 @@ def test_replace_is_rejected_while_a_group_has_members(node, client, topic, grou
     assert client.committed(group) == {1: (len(kept[1]), "")}
 
 
+@pytest.mark.parametrize("mode", ["--replace", "--revert"])
+def test_undone_rollback_counts_only_the_later_records(node, client, topic, mode):
+    def restore(point, mode):
+        return node.ctl_json("stream", "restore", topic, "--restore-point", f"{topic[-20:]}-{point}", mode, "--yes")[-1]
+
+    client.create(topic, PARTITIONS)
+    for point in "first", "second":
+        fill(client, topic, point, 3)
+        node.ctl("restore-point", "create", f"{topic[-20:]}-{point}")
+    expected = contents(client, topic)
+    restore("first", mode)
+    client.produce(topic, batch(["later"]), 2)
+    assert restore("second", "--replace")["discarded_records"] == 1
+    assert contents(client, topic) == expected
+
+
 def test_cancelled_replace_changes_and_reports_nothing(node, client, topic):
     client.create(topic, PARTITIONS)
     for _ in range(4):

@@ -345,7 +345,11 @@ pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> Str
 
 /// Those of the `live` offsets whose records the source lacks. The restore discards them, or keeps them at other offsets.
 pub(crate) fn replaced_offsets(spec: &RestoreSpec, live: Range<Offset>) -> Range<Offset> {
-    if spec.continues_live { spec.end.max(live.start).min(live.end)..live.end } else { live }
+    let shared_end = match spec.continues_live {
+        true => spec.end,
+        false => spec.extension.shared_end.min(spec.extension.first_undecided.unwrap_or(spec.end)),
+    };
+    shared_end.max(live.start).min(live.end)..live.end
 }
 
 /// Describes a restore that has not begun, given the offsets of the stream that it would replace.

@@ -98,7 +98,7 @@ impl Effects<'_> {
                 None => ("rolled back", "copy it"),
             };
             warnings.push(format!(
-                "The stream was {cause} after that time, so all of its current records are replaced. To keep them, \
+                "The stream was {cause} after that time, so the records that it has received since are discarded. To keep them, \
                  {remedy} to another name first."
 ));
         }

@@ -1,6 +1,7 @@
 //! Follows a stream back through the restores that have produced it. The events are those of its name, newest first.
 
-use std::iter::successors;
+use std::collections::BTreeMap;
+use std::iter::{once, successors};
 
 use duramen_state::{Event, Layout};
 use duramen_types::{HybridTime, Offset, RestoreMode, RestoreSpec, StreamId};
@@ -24,6 +25,19 @@ pub(super) fn has_same_records(events: &[Event], live: StreamId, source: StreamI
         || restores(events, live)
             .take_while(|spec| spec.extension.first_undecided.unwrap_or(spec.end) >= end)
             .any(|spec| spec.source == source)
+}
+
+/// The offset before which both streams have the records of a common ancestor, or zero.
+pub(super) fn shared_end(events: &[Event], one: StreamId, other: StreamId) -> Offset {
+    let versions = |stream| {
+        let ancestors = restores(events, stream).scan(Offset::MAX, |end, spec| {
+            *end = spec.extension.first_undecided.unwrap_or(spec.end).min(*end);
+            Some((spec.source, *end))
+        });
+        once((stream, Offset::MAX)).chain(ancestors)
+    };
+    let others = BTreeMap::from_iter(versions(other));
+    versions(one).find_map(|(stream, end)| Some(end.min(*others.get(&stream)?))).unwrap_or_default()
 }
 
 /// The streams that have the records from `first` on which `live` lacks.

@@ -219,6 +219,13 @@ impl Plan {
         }
         let continues_live = target == request.stream
             && live.is_some_and(|(live_id, _)| lineage::has_same_records(&events, live_id, id, end));
+        if mode == RestoreMode::Replace
+            && !continues_live
+            && now.level() >= FeatureLevel::INSTANT_RESTORE
+            && let Some((live_id, _)) = live.filter(|(_, live)| first <= live.trimmed)
+        {
+            extension.shared_end = lineage::shared_end(&events, live_id, id);
+        }
         let cursors = match live {
             Some((_, live)) if continues_live && !request.restore_cursors => &live.cursors,
             _ => {
@@ -285,6 +292,7 @@ impl Plan {
         let live_layout = id.map(|id| now.layout(id)).unwrap_or_default();
         extension.live_reverted = live_layout.reverted().clone();
         extension.reverted = Gaps::default();
+        extension.shared_end = Offset::ZERO;
         extension.gaps_end = Offset::ZERO;
         extension.aborted = None;
         extension.first_undecided = None;

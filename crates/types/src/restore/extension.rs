@@ -60,6 +60,8 @@ pub struct RestoreExtension {
     /// The gaps that reverts have left in the restored stream, and in the stream that it replaces.
     pub reverted: Gaps,
     pub live_reverted: Gaps,
+    /// If the job undoes a rollback, the stream that it replaces has the same records before this offset. Otherwise it is zero.
+    pub shared_end: Offset,
     /// The offset before which compaction may have left gaps, or zero.
     pub gaps_end: Offset,
     /// The source's aborted ranges, because batches are copied unfiltered. An untrim takes those of the live stream instead.
@@ -83,6 +85,7 @@ impl RestoreExtension {
             && self.revert.is_none()
             && self.reverted.is_empty()
             && self.live_reverted.is_empty()
+            && self.shared_end.get() == 0
             && self.gaps_end.get() == 0
             && self.aborted.is_none()
             && self.first_undecided.is_none()
@@ -102,7 +105,7 @@ impl RestoreExtension {
         Piece::encode_list(&self.pieces, out).bool(self.is_instant);
         out.option(self.revert.as_ref(), |out, revert| _ = out.bool(revert.undoes_trims));
         self.reverted.encode(out);
-        self.live_reverted.encode(out).u64(self.gaps_end.get());
+        self.live_reverted.encode(out).u64(self.shared_end.get()).u64(self.gaps_end.get());
         out.option(self.aborted.as_ref(), |out, aborted| _ = aborted.encode(out));
         out.option(self.first_undecided.as_ref(), |out, offset| _ = out.u64(offset.get()));
         out.option(self.role.as_ref(), |out, role| role.encode(out));
@@ -124,6 +127,7 @@ impl RestoreExtension {
             revert: reader.option(Reader::bool)?.map(|undoes_trims| Revert { undoes_trims }),
             reverted: Gaps::decode(reader)?,
             live_reverted: Gaps::decode(reader)?,
+            shared_end: Offset::new(reader.u64()?),
             gaps_end: Offset::new(reader.u64()?),
             aborted: reader.option(Aborted::decode)?.map(Arc::new),
             first_undecided: reader.option(Reader::u64)?.map(Offset::new),
