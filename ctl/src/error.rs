@@ -71,7 +71,9 @@ impl CommandError {
         let advice = match code {
             ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE.to_owned(),
             ErrorCode::PermissionDenied => "use a token that has the required right".to_owned(),
-            ErrorCode::InvalidArgument => "correct the command; nothing was changed".to_owned(),
+            ErrorCode::InvalidArgument => {
+                "nothing was changed; fix the cause above, and run the command again".to_owned()
+            }
             ErrorCode::UnknownTenant => "check the name with `duramenctl tenant list`".to_owned(),
             ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE.to_owned(),
             _ => self.advice,
@@ -313,7 +315,9 @@ fn advice(error: &Error) -> String {
             "raise the proxy's limit on request bodies, or connect to the node directly"
         }
         _ if error.may_have_had_effect() => UNKNOWN_OUTCOME_ADVICE,
-        ErrorCode::InvalidArgument => "correct the command; see --help",
+        ErrorCode::InvalidArgument => {
+            "fix the cause above, and run the command again; --help lists its options"
+        }
         ErrorCode::RecordTooLarge => "split the record, or raise log.record_limit on the node",
         ErrorCode::BatchTooLarge => "lower --batch-records, or raise log.batch_limit on the node",
         ErrorCode::EmptyBatch => "send at least one record",
