@@ -19,6 +19,8 @@ SHARDS = 6
 WINDOW_DAYS = 5
 SETTINGS = {
     "access.tokens": "off",
+    # A cache that takes hours to fill would look like a leak in the soak.
+    "archive.cache": "8MiB",
     "archive.recovery_window": f"{WINDOW_DAYS}d",
     "archive.segment_age": "2s",
     "archive.snapshot_schedule": "0 * * * * *",
