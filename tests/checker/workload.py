@@ -70,6 +70,9 @@ class Writer:
         if self.producer is None:
             codec = self.random.choice(["none", "gzip", "snappy", "lz4", "zstd"])
             options = {"enable.idempotence": True, "message.timeout.ms": 0, "compression.type": codec}
+            if AUDIT in self.topics:
+                # Its acknowledgements wait for uploads, and librdkafka spins while a partition has five batches in flight.
+                options["linger.ms"] = 700
             self.producer = Producer(client_settings(self.addresses) | options)
         errors, delivered = [], []
 
