@@ -1,9 +1,21 @@
-"""Records that Kafka removes before a new copy has begun."""
+"""Records that the copy lacks, and that must therefore be counted or reported."""
+
+import os
+import pty
+import subprocess
 
 import pytest
 from batches import batch, numbered
-from processes import wait_for, wait_until_equal
-from test_mirror_coverage import fails
+from brokers import ApacheKafka, read_all
+from librdkafka import deliver
+from mirrored import Mirror
+from node import BINARIES, CLIENT_PORT, Node
+from processes import DEADLINE_SECONDS, run, wait_for, wait_until_equal
+from raw import LATEST, RawClient
+from test_compaction import now
+from test_mirror import COMPACTED, begin
+from test_mirror_coverage import fails, has_warning
+from transactional import RawProducer
 
 pytestmark = pytest.mark.slow
 
@@ -62,3 +74,22 @@ def test_wider_filter_excuses_only_the_added_topics(kafka, mirror, topic, copied
         write_and_purge(kafka, name)
     mirror.configure(topics=[f"*{topic}*"])
     assert reported_loss(mirror) == 3
+
+
+def test_sync_point_does_not_survive_a_repair(kafka, tmp_path, topic):
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["corrupted"]))
+    with Node(tmp_path, {"archive.segment_age": "10m"}) as node:
+        node.ctl("archive", "flush")
+        mirror = Mirror(node, kafka.addresses, topic)
+        mirror.once()
+        synced = now()
+        mirror.once()
+        node.kill()
+        for file in (node.data / "wal").glob("*.wal"):
+            file.write_bytes(file.read_bytes().replace(b"corrupted", b"CORRUPTED"))
+        fails("exit code 3", run, tmp_path, BINARIES / "duramen-restore", "repair", "--archive", node.archive, "--data", node.data)
+        node.start()
+        assert mirror.status()["state"] == "paused"
+        fails("restored or repaired", mirror.ctl, "restore", topic, "--as", f"new-{topic}")
+        assert has_warning(mirror.ctl("restore", topic, "--as", f"new-{topic}", "--as-of", synced), "restored or repaired")

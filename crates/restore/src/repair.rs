@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use duramen_archive::{BranchView, Closed, HistoryError, HistoryPoint, Identity, Owner, Store};
 use duramen_state::ShardState;
-use duramen_types::{ArchiveId, BranchName, EntryHead, Index, ShardId};
+use duramen_types::{ArchiveId, BranchName, EntryHead, HybridTime, Index, ShardId};
 use duramen_wal::datadir::{DataDir, NodeDescription};
 use duramen_wal::{Disk, RealDisk, inspect};
 
@@ -170,8 +170,10 @@ async fn run(store: &Store, data: &Path, options: &RepairOptions, may_split: boo
         .iter()
         .any(|(shard, (_, state))| !state.transactions().is_empty() || recovered.has_transactions(*shard));
     let mut kept = BTreeMap::new();
-    for (shard, (point, state)) in archived {
-        let end = repair.decide(shard, point, state, &recovered);
+    let mut latest_kept = HybridTime::ZERO;
+    for (shard, (point, mut state)) in archived {
+        let end = repair.decide(shard, point, &mut state, &recovered);
+        latest_kept = latest_kept.max(state.time());
         kept.insert(shard, (point, end));
     }
     if has_transactions && (repair.unread.is_some() || !repair.gone.iter().all(Gone::is_nothing)) {
@@ -187,7 +189,8 @@ async fn run(store: &Store, data: &Path, options: &RepairOptions, may_split: boo
     // entries with a time that the archive has already declared closed.
     let closed = Closed::last_of(&view, node.node).await?.unwrap_or_default();
     // The bound must rise in any case, because that starts the leader epoch from which Kafka consumers learn of lost records.
-    dir.stamp_after(closed.max(node.cut.unwrap_or_default().next()))?;
+    // Every kept entry must precede it, because it may rely on a lost entry of another shard, as a mirror's sync point does.
+    dir.stamp_after(closed.max(latest_kept).max(node.cut.unwrap_or_default().next()))?;
     let staged = data.join(STAGED_WAL_DIR);
     let clock = Arc::clone(store.clock());
     let random = store.random().clone();
@@ -284,7 +287,7 @@ impl RepairState {
         &mut self,
         shard: ShardId,
         point: HistoryPoint,
-        mut state: ShardState,
+        state: &mut ShardState,
         recovered: &RecoveredWal,
     ) -> Index {
         let mut reason = "the first of these entries is not in any valid frame".to_owned();

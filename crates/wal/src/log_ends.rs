@@ -1,7 +1,7 @@
 //! Finds out how far each shard's log had reached, in a WAL that has lost frames.
 //!
 //! A shard's last entry leaves no hole among its neighbours if it is lost. So after a lost frame, the end of a log is known only from the
-//! segment's footer, or from a later record of the same shard.
+//! segment's footer, or from a later entry of the same shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -67,9 +67,8 @@ impl LogEnds {
             self.next_frame = Some(frame.header.sequence.saturating_add(1));
             visit_records(frame, path, &mut |_, _, record| {
                 match record {
-                    Record::Entry { shard, id, .. } | Record::Committed { shard, id } => {
-                        self.reach(shard, id.index.next())
-                    }
+                    // The commit index in a single frame may lag behind the lost entry, so it doesn't count.
+                    Record::Entry { shard, id, .. } => self.reach(shard, id.index.next()),
                     Record::Truncate { shard, from } => self.truncate(shard, from),
                     _ => {}
                 }

@@ -163,6 +163,14 @@ impl Planner<'_> {
         let defect = coverage.defect(client).await?;
         plan.sync_point = coverage.sync_point().ok();
         plan.warnings.extend(coverage.warnings().into_iter().chain(mirror_warnings(&status)));
+        // Some shards may have lost more than the one that stores the sync point.
+        let history_start = client.describe_mirrors(None).await?.history_start;
+        if plan.as_of <= history_start {
+            plan.warnings.push(format!(
+                "Duramen was restored or repaired at {}; if that lost records from before --as-of, the copy lacks them despite its sync point",
+                when::format(history_start)
+            ));
+        }
         let may_lack_tombstones = coverage.may_lack_tombstones();
         for ((index, group), committed) in coverage.missing_cursors() {
             copy.partitions.entry(index).and_modify(|partition| {

@@ -123,7 +123,7 @@ async fn corruption_in_archived_entries_loses_no_data() {
 }
 
 #[tokio::test]
-async fn repair_preserves_closed_timestamp_without_its_tick() {
+async fn new_history_follows_closed_timestamp_and_kept_entries() {
     let world = world().await;
     let closed = Closed::last_of(&world.view, NodeId::new(1)).await.unwrap().unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -134,7 +134,8 @@ async fn repair_preserves_closed_timestamp_without_its_tick() {
     repair(&world.store, dir.path(), &dry).await.unwrap();
     assert_eq!(cut(), None);
     repair(&world.store, dir.path(), &RepairOptions::default()).await.unwrap();
-    assert_eq!(cut(), Some(closed));
+    let latest_entry = world.logs.iter().flatten().map(|logged| logged.time).max();
+    assert_eq!(cut(), Some(closed).max(latest_entry));
 }
 
 #[tokio::test]
