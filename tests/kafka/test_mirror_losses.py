@@ -93,3 +93,28 @@ def test_sync_point_does_not_survive_a_repair(kafka, tmp_path, topic):
         assert mirror.status()["state"] == "paused"
         fails("restored or repaired", mirror.ctl, "restore", topic, "--as", f"new-{topic}")
         assert has_warning(mirror.ctl("restore", topic, "--as", f"new-{topic}", "--as-of", synced), "restored or repaired")
+
+
+def diverge(kafka, mirror, topic, count):
+    """Kafka loses the five copied records after offset 0 in a power cut, and gets `count` other ones."""
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["shared"]))
+    [broker] = kafka.brokers
+    segment = broker.data / f"{topic}-0" / f"{0:020}.log"
+    size = segment.stat().st_size
+    kafka.client.produce(topic, batch(numbered("lost", 5)))
+    mirror.once()
+    broker.kill()
+    os.truncate(segment, size)
+    kafka.start(broker)
+    assert kafka.client.produce(topic, batch(numbered("other", count))) == 1
+
+
+def test_truncation_notices_a_divergence(tmp_path, node, topic):
+    with ApacheKafka(tmp_path, settings={"broker.session.timeout.ms": 6000}) as kafka:
+        mirror = Mirror(node, kafka.addresses, topic)
+        diverge(kafka, mirror, topic, 4)
+        # Kafka is shorter than the copy at first, and then equally long.
+        for _ in range(2):
+            fails("has not copied", mirror.ctl, "restore", topic, "--truncate", "--dry-run")
+            kafka.client.produce(topic, batch(["later"]))

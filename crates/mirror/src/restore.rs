@@ -4,6 +4,7 @@
 
 mod plan;
 mod target;
+mod truncation;
 mod writer;
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use duramen_types::{Offset, ReadView, StreamName, counted};
 use uuid::Uuid;
 
 use super::target::{PROGRESS_GROUP_PREFIX, Phase, Progress, Target};
-use super::{Restore, RestoreOptions, RestorePlan};
+use super::{Restore, RestoreOptions, RestorePlan, truncation};
 use crate::coverage::{Coverage, mirror_warnings, missed_tombstones};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
@@ -313,18 +313,19 @@ impl Planner<'_> {
         let copy = self.find_copy_of_target().await?;
         let Some(id) = truncated else { return Ok(()) };
         let copy = copy.filter(|copy| is_same_id(id, settings::source_id(&copy.topic.config)));
-        let copied = copy.map(|copy| copy.partitions).unwrap_or_default();
-        let mut uncopied = 0_u64;
-        for (partition, offsets) in self.restore.target.bounds().await? {
-            let tail = copied.get(&partition.index).map(|stored| stored.offsets.end);
-            uncopied =
-                uncopied.saturating_add(offsets.end.since(offsets.start.max(tail.unwrap_or_default())));
-        }
+        let Restore { client, target, plan, .. } = &self.restore;
+        let uncopied = match truncation::count_uncopied(client, target, copy.as_ref()).await {
+            // The records that are being replaced may be unreadable.
+            Err(_) if self.options.force => plan.truncated_offsets,
+            count => count?,
+        };
         if uncopied == 0 {
             return Ok(());
         }
-        let what =
-            format!("--truncate deletes {} that the mirror has not copied", counted(uncopied, "offset"));
+        let what = format!(
+            "--truncate deletes up to {} that the mirror has not copied",
+            counted(uncopied, "offset")
+        );
         self.require_force(
             what,
             "let the mirror catch up, restore under another name with --as, or add --force",
