@@ -118,3 +118,16 @@ def test_truncation_notices_a_divergence(tmp_path, node, topic):
         for _ in range(2):
             fails("has not copied", mirror.ctl, "restore", topic, "--truncate", "--dry-run")
             kafka.client.produce(topic, batch(["later"]))
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_write_to_a_promoted_topic_is_found_behind_a_trim(kafka, client, mirror, topic, copied, is_recreated):
+    mirror.ctl("promote", topic, "--force", "--yes")
+    client.produce(topic, batch(numbered("local", 5)))
+    client.trim(topic, 1)
+    mirror.once()
+    if is_recreated:
+        delete(kafka, topic)
+        kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["stray"]))
+    fails("after its promotion", mirror.once)

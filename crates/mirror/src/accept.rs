@@ -7,7 +7,7 @@ use duramen_types::mirror::{
 };
 use duramen_types::{HybridTime, StreamName};
 
-use crate::{Error, Mirror, Result, settings};
+use crate::{Error, Mirror, Result, retired};
 
 /// The changes that were pending when it was planned. Later ones stay pending, or are raised again.
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub struct Acceptance {
     pub undo_as_of: HybridTime,
     /// An interrupted acceptance may have deleted it already.
     copy: Option<TopicCopy>,
+    retired: RetiredCopy,
 }
 
 impl Acceptance {
@@ -42,7 +43,9 @@ impl Acceptance {
                 "see `duramenctl mirror status`",
             ));
         }
-        Ok(Self { topic: topic.clone(), changes, undo_as_of: status.time, copy })
+        let retired =
+            copy.as_ref().map(|copy| retired::describe(&status.stored, topic, copy)).unwrap_or_default();
+        Ok(Self { topic: topic.clone(), changes, undo_as_of: status.time, copy, retired })
     }
 
     pub fn deletes_copy(&self) -> bool {
@@ -72,21 +75,10 @@ impl Acceptance {
         Ok(())
     }
 
-    fn retired(&self, copy: &TopicCopy) -> RetiredCopy {
-        let tails = copy.partitions.iter().map(|(index, partition)| (*index, partition.offsets.end));
-        let ends = match self.changes.iter().find(|(kind, _)| kind.freezes()) {
-            Some((ChangeKind::Diverged | ChangeKind::Excluded, change)) => {
-                tails.chain(change.offsets.clone()).collect()
-            }
-            _ => BTreeMap::new(),
-        };
-        RetiredCopy { source: settings::source_id(&copy.topic.config).to_string(), ends }
-    }
-
     async fn change_copy(&self, mirror: &Mirror, copy: &TopicCopy) -> Result {
         let id = copy.partitions.get(&0).map(|first| first.id).unwrap_or_default();
         if self.deletes_copy() {
-            mirror.note(StatusStep::Retire(self.topic.clone(), self.retired(copy))).await?;
+            mirror.note(StatusStep::Retire(self.topic.clone(), self.retired.clone())).await?;
             return mirror.change(Step::Topic(self.topic.clone(), TopicStep::Delete(id))).await.map(drop);
         }
         if let Some(change) = self.changes.get(&ChangeKind::Settings) {

@@ -20,6 +20,7 @@ mod error;
 mod kafka;
 mod promote;
 mod restore;
+mod retired;
 mod run;
 mod settings;
 mod stored;

@@ -20,7 +20,7 @@ use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::kafka::{Kafka, Partition};
 use crate::run::group_label;
 use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION};
-use crate::{Config, Error, Mirror, Result, Status};
+use crate::{Config, Error, Mirror, Result, Status, retired};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Kafka doesn't show whether a producer is running, so its topics must be idle for this many sync intervals, or twice as many once
@@ -287,7 +287,15 @@ impl<'a> Promotion<'a> {
         for name in self.review_retention().await {
             self.suspend_retention(&name, &self.copies[&name]).await?;
         }
-        self.mirror.note(StatusStep::Promote { topics: self.topics.clone(), is_all: self.is_all }).await?;
+        let topics = self.topics.iter().map(|name| {
+            // A mirror that has ended watches no topic, so it needs no offsets.
+            let copy = self.copies.get(name).filter(|_| !self.is_all);
+            (
+                name.clone(),
+                copy.map(|copy| retired::describe(&self.status.stored, name, copy)).unwrap_or_default(),
+            )
+        });
+        self.mirror.note(StatusStep::Promote { topics: topics.collect(), is_all: self.is_all }).await?;
         if self.is_all {
             self.topics.extend(self.mirror.topics(None).await?.into_keys());
         }

@@ -517,7 +517,7 @@ fn mirror_entries_and_states_match_golden_files() {
         StatusStep::Clear(name.clone(), ChangeKind::Loss),
         StatusStep::Skip(texts()),
         StatusStep::Lose { stream: name.clone(), id, offsets: Offset::new(1)..Offset::new(3) },
-        StatusStep::Promote { topics: ["other".parse().unwrap()].into(), is_all: false },
+        StatusStep::Promote { topics: [("other".parse().unwrap(), retired.clone())].into(), is_all: false },
         StatusStep::Release,
         StatusStep::Reset,
         StatusStep::Resume,

@@ -8,6 +8,7 @@ use duramen_types::mirror::{MirrorStatus, TopicCopy};
 
 use crate::config::{Patterns, selects_topic};
 use crate::kafka::Partition;
+use crate::{retired, settings};
 
 pub(super) struct Baselines<'a> {
     status: &'a MirrorStatus,
@@ -23,10 +24,12 @@ impl<'a> Baselines<'a> {
 
     /// The first offset that the partition's copy must have, or `None` if it may start anywhere.
     pub(super) fn of(&self, partition: &Partition, copy: &TopicCopy) -> Option<Offset> {
-        if let Some(retired) = self.status.retired.get(&partition.topic) {
-            let is_same_topic = copy.topic.config.mirror_source() == Some(retired.source.as_str());
-            let end = retired.ends.get(&partition.index).filter(|_| is_same_topic);
-            return Some(end.copied().unwrap_or_default());
+        if let Some(earlier) = self.status.retired.get(&partition.topic) {
+            return Some(retired::first_uncopied(
+                earlier,
+                settings::source_id(&copy.topic.config),
+                partition.index,
+            ));
         }
         // An earlier sync point may have covered a copy that the filters have excluded for a while.
         let predates_reset = copy.partitions.values().any(|stored| stored.created <= self.status.reset);

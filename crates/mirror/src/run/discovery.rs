@@ -19,7 +19,7 @@ use super::Session;
 use super::baseline::Baselines;
 use super::deletions::Deletions;
 use super::positions::{Position, TopicFacts, Validation};
-use super::promoted::PromotedTopics;
+use super::promoted;
 use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
 use crate::settings::{self, DELETE_RETENTION_MS, Settings};
 use crate::stored::pending_change;
@@ -63,7 +63,6 @@ pub(super) struct Discovery<'a> {
     unsupported: RefCell<BTreeSet<(String, String)>>,
     reported: BTreeSet<(StreamName, ChangeKind)>,
     has_defined: Cell<bool>,
-    promoted: PromotedTopics,
     pub(super) deletions: Deletions,
 }
 
@@ -75,7 +74,6 @@ impl<'a> Discovery<'a> {
             unsupported: RefCell::default(),
             reported: BTreeSet::new(),
             has_defined: Cell::default(),
-            promoted: PromotedTopics::default(),
             deletions: Deletions::default(),
         }
     }
@@ -113,7 +111,7 @@ impl<'a> Discovery<'a> {
         if self.has_defined.take() {
             view.topics = mirror.topics(None).await?;
         }
-        view.skipped = self.promoted.find_written(self.session, &view, &tails).await;
+        view.skipped = promoted::find_written(self.session, &view).await;
         for pattern in config.unused_patterns(&Vec::from_iter(names.iter().map(StreamName::as_str))) {
             view.skipped.insert(
                 format!("topic {pattern:.300}"),

@@ -54,7 +54,11 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
             status.delay.clear();
             status.synced_topics.clone_from(&status.registration.topics);
             let mut retired = std::mem::take(&mut status.retired);
-            retired.retain(|topic, _| status.freeze_of(topic).is_some() || status.skip_of(topic).is_some());
+            retired.retain(|topic, _| {
+                status.promoted.contains(topic)
+                    || status.freeze_of(topic).is_some()
+                    || status.skip_of(topic).is_some()
+            });
             status.retired = retired;
         }
         StatusStep::SyncPoint(_) => {}
@@ -93,8 +97,12 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         }
         StatusStep::Promote { topics, is_all } => {
             check_limit(status.promoted.len(), "promoted topics", MAX_MIRROR_ITEMS)?;
-            status.pending.retain(|(topic, _), _| !topics.contains(topic));
-            status.promoted.extend(topics.iter().cloned());
+            status.pending.retain(|(topic, _), _| !topics.contains_key(topic));
+            for (topic, copy) in topics {
+                if status.promoted.insert(topic.clone()) && !*is_all {
+                    status.retired.insert(topic.clone(), copy.clone());
+                }
+            }
             if *is_all {
                 status.has_ended = true;
                 release(status);

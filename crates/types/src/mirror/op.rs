@@ -1,6 +1,6 @@
 //! The control operation that changes a mirror or its topics. Every step can be repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::status::{decode_texts, encode_texts};
@@ -54,7 +54,7 @@ pub enum StatusStep {
         offsets: Range<Offset>,
     },
     Promote {
-        topics: BTreeSet<StreamName>,
+        topics: BTreeMap<StreamName, RetiredCopy>,
         is_all: bool,
     },
     /// Lets a paused or promoted mirror run again. The process that held it must acquire it again.
@@ -134,9 +134,10 @@ impl StatusStep {
             Self::Lose { stream, id, offsets } => {
                 out.u8(9).text(stream.as_str()).u64(id.get()).u64(offsets.start.get()).u64(offsets.end.get())
             }
-            Self::Promote { topics, is_all } => {
-                out.u8(10).list(topics, |out, topic| out.text(topic.as_str())).bool(*is_all)
-            }
+            Self::Promote { topics, is_all } => out
+                .u8(10)
+                .list(topics, |out, (topic, copy)| copy.encode(out.text(topic.as_str())))
+                .bool(*is_all),
             Self::Resume => out.u8(11),
             Self::Retire(topic, copy) => copy.encode(out.u8(12).text(topic.as_str())),
         }
@@ -157,7 +158,10 @@ impl StatusStep {
                 id: StreamId::new(reader.u64()?),
                 offsets: offset(reader)?..offset(reader)?,
             },
-            10 => Self::Promote { topics: reader.set(Reader::parsed)?, is_all: reader.bool()? },
+            10 => Self::Promote {
+                topics: reader.sorted(|reader| Ok((reader.parsed()?, RetiredCopy::decode(reader)?)))?,
+                is_all: reader.bool()?,
+            },
             11 => Self::Resume,
             12 => Self::Retire(reader.parsed()?, RetiredCopy::decode(reader)?),
             other => return reader.invalid(format!("unknown step {other} for the status of a mirror")),

@@ -85,7 +85,7 @@ pub struct Loss {
     pub end: Offset,
 }
 
-/// What a deleted copy had. Its replacement doesn't count those offsets as lost.
+/// What a copy had when it was deleted or promoted. Any later record on the source was not copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetiredCopy {
     /// The source's topic id.
@@ -170,7 +170,7 @@ pub struct MirrorStatus {
     pub losses: BTreeMap<StreamName, Loss>,
     /// The topics that the last sync point on this source has selected, even if it was cleared since.
     pub synced_topics: TopicPatterns,
-    /// The frozen copies that were deleted, until a sync point covers their replacements.
+    /// The promoted copies, and the deleted ones until a sync point covers their replacements.
     pub retired: BTreeMap<StreamName, RetiredCopy>,
     /// The topics that are no longer mirrored.
     pub promoted: BTreeSet<StreamName>,
