@@ -131,3 +131,15 @@ def test_write_to_a_promoted_topic_is_found_behind_a_trim(kafka, client, mirror,
         kafka.client.create(topic)
     kafka.client.produce(topic, batch(["stray"]))
     fails("after its promotion", mirror.once)
+
+
+def test_loss_before_the_first_sync_point_is_counted(kafka, mirror, topic):
+    kafka.client.create(topic)
+    blocker = begin(kafka, topic)
+    deliver(blocker, topic, ["open"])
+    with mirror:
+        wait_for("the delay", lambda: "open transaction" in (mirror.status()["waiting_for"] or ""))
+    blocker.commit_transaction(DEADLINE_SECONDS)
+    kafka.client.create(f"{topic}-new")
+    write_and_purge(kafka, f"{topic}-new")
+    assert reported_loss(mirror) == 3

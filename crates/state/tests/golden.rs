@@ -521,6 +521,7 @@ fn mirror_entries_and_states_match_golden_files() {
         StatusStep::Release,
         StatusStep::Reset,
         StatusStep::Resume,
+        StatusStep::Cover,
         StatusStep::Retire(name.clone(), retired),
     ];
     let define = TopicStep::Define {

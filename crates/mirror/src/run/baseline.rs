@@ -1,6 +1,6 @@
 //! Decides which records a new copy is expected to have. If Kafka has removed one of them, that is a loss.
 //!
-//! A backup begins with whatever Kafka has at that time. From its first sync point on, it owes every record of every selected topic,
+//! A backup begins with whatever Kafka has at that time. Once it has fetched each partition, it owes every record of every selected topic,
 //! including the topics that are created later.
 
 use duramen_types::Offset;
@@ -18,8 +18,8 @@ pub(super) struct Baselines<'a> {
 
 impl<'a> Baselines<'a> {
     pub(super) fn new(status: &'a MirrorStatus) -> Self {
-        let synced = status.synced_topics.clone();
-        Self { status, included: synced.included.into(), excluded: synced.excluded.into() }
+        let covered = status.covered_topics.clone();
+        Self { status, included: covered.included.into(), excluded: covered.excluded.into() }
     }
 
     /// The first offset that the partition's copy must have, or `None` if it may start anywhere.

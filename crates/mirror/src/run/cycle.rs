@@ -144,6 +144,12 @@ impl<'a> Cycles<'a> {
             return Err(Error::NotReady("records were purged before they were copied".to_owned()));
         }
         if let Some(delay) = positions.delay(&cycle.watermarks, cycle.watermarks_read) {
+            // The first sync point may be hours away.
+            let MirrorStatus { covered_topics, registration, .. } = &mut self.view.status;
+            if *covered_topics != registration.topics && positions.have_begun(&cycle.watermarks) {
+                self.session.mirror.note(StatusStep::Cover).await?;
+                covered_topics.clone_from(&registration.topics);
+            }
             return Ok(Progress::Waiting(delay));
         }
         let cycle = self.cycle.take().expect("it was checked above");

@@ -151,6 +151,12 @@ impl Positions {
         self.needs_refresh.set(true);
     }
 
+    /// Whether each of these partitions would count a removal as a loss.
+    pub(super) fn have_begun(&self, partitions: &Offsets) -> bool {
+        let all = self.all.borrow();
+        partitions.keys().all(|partition| all.get(partition).and_then(Position::first_uncopied).is_some())
+    }
+
     /// Says what keeps the partitions from these high watermarks, which were read before `read`.
     ///
     /// Each partition also needs a later fetch. Otherwise the watermark and the group offsets could be those of a truncated log.

@@ -39,7 +39,7 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
                 reset(status, time);
             }
             if earlier.cluster_id != registration.cluster_id {
-                status.synced_topics = TopicPatterns::default();
+                status.covered_topics = TopicPatterns::default();
             }
             status.generation = time;
             status.heartbeat = time;
@@ -52,7 +52,7 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::SyncPoint(point) if (status.reset..=time).contains(point) => {
             status.sync_point = status.sync_point.max(Some(*point));
             status.delay.clear();
-            status.synced_topics.clone_from(&status.registration.topics);
+            status.covered_topics.clone_from(&status.registration.topics);
             let mut retired = std::mem::take(&mut status.retired);
             retired.retain(|topic, _| {
                 status.promoted.contains(topic)
@@ -62,6 +62,7 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
             status.retired = retired;
         }
         StatusStep::SyncPoint(_) => {}
+        StatusStep::Cover => status.covered_topics.clone_from(&status.registration.topics),
         StatusStep::Reset => reset(status, time),
         StatusStep::Retire(topic, copy) => {
             // The limit must not block an acceptance. Without the entry, the replacement counts its losses from offset 0.

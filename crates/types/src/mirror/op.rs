@@ -61,6 +61,8 @@ pub enum StatusStep {
     Resume,
     /// Clears the sync point, and remembers a frozen copy that is about to be deleted.
     Retire(StreamName, RetiredCopy),
+    /// Notes that every selected partition was fetched, so that later removals are losses. A sync point implies that.
+    Cover,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,6 +142,7 @@ impl StatusStep {
                 .bool(*is_all),
             Self::Resume => out.u8(11),
             Self::Retire(topic, copy) => copy.encode(out.u8(12).text(topic.as_str())),
+            Self::Cover => out.u8(13),
         }
     }
 
@@ -164,6 +167,7 @@ impl StatusStep {
             },
             11 => Self::Resume,
             12 => Self::Retire(reader.parsed()?, RetiredCopy::decode(reader)?),
+            13 => Self::Cover,
             other => return reader.invalid(format!("unknown step {other} for the status of a mirror")),
         })
     }

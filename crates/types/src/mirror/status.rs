@@ -168,8 +168,8 @@ pub struct MirrorStatus {
     pub skipped: BTreeMap<String, String>,
     /// By the name of the partition's stream.
     pub losses: BTreeMap<StreamName, Loss>,
-    /// The topics that the last sync point on this source has selected, even if it was cleared since.
-    pub synced_topics: TopicPatterns,
+    /// The topics whose backup has begun on this source. A reset doesn't change them.
+    pub covered_topics: TopicPatterns,
     /// The promoted copies, and the deleted ones until a sync point covers their replacements.
     pub retired: BTreeMap<StreamName, RetiredCopy>,
     /// The topics that are no longer mirrored.
@@ -239,7 +239,7 @@ impl MirrorStatus {
         out.list(&self.losses, |out, (name, loss)| {
             out.text(name.as_str()).u64(loss.offsets).u64(loss.stream.get()).u64(loss.end.get())
         });
-        self.synced_topics.encode(out);
+        self.covered_topics.encode(out);
         out.list(&self.retired, |out, (topic, copy)| copy.encode(out.text(topic.as_str())));
         out.list(&self.promoted, |out, topic| out.text(topic.as_str())).bool(self.has_ended)
     }
@@ -268,7 +268,7 @@ impl MirrorStatus {
                     },
                 ))
             })?,
-            synced_topics: TopicPatterns::decode(reader)?,
+            covered_topics: TopicPatterns::decode(reader)?,
             retired: reader.sorted(|reader| Ok((reader.parsed()?, RetiredCopy::decode(reader)?)))?,
             promoted: reader.set(Reader::parsed)?,
             has_ended: reader.bool()?,
