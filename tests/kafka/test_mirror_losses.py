@@ -143,3 +143,12 @@ def test_loss_before_the_first_sync_point_is_counted(kafka, mirror, topic):
     kafka.client.create(f"{topic}-new")
     write_and_purge(kafka, f"{topic}-new")
     assert reported_loss(mirror) == 3
+
+
+def test_skipped_topic_is_not_complete_after_its_deletion(kafka, mirror, topic, copied):
+    kafka.client.grow(topic, 1025)
+    kafka.client.offset(topic, LATEST, 1024)
+    fails("is skipped", mirror.once)
+    delete(kafka, topic)
+    fails("pending", mirror.once)
+    fails("may be incomplete", mirror.ctl, "restore", topic)

@@ -31,6 +31,7 @@ impl Coverage<'_> {
         let point = freeze.map_or(stored.sync_point, |(_, change)| change.sync_point);
         let reason = match (stored.skip_of(self.name), point) {
             (Some(reason), _) => format!("it is skipped ({reason})"),
+            (_, None) if freeze.is_some() => "no sync point covered it when it was frozen".to_owned(),
             (_, None) => format!(
                 "it has had no sync point since the mirror was created or changed at {}",
                 when::format(stored.reset)

@@ -75,7 +75,11 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::Raise(topic, kind, change) => {
             check_limit(status.pending.len(), "pending changes", MAX_MIRROR_ITEMS)?;
             let replaced = status.freeze_of(topic).filter(|_| kind.freezes()).unwrap_or(*kind);
-            let mut change = PendingChange { since: time, sync_point: status.sync_point, ..change.clone() };
+            let mut change = PendingChange {
+                since: time,
+                sync_point: status.sync_point_unless_skipped(topic),
+                ..change.clone()
+            };
             if let Some(earlier) = status.pending.remove(&(topic.clone(), replaced)) {
                 change.since = earlier.since;
                 change.sync_point = earlier.sync_point;

@@ -222,6 +222,11 @@ impl MirrorStatus {
         self.skipped.get(&format!("topic {topic}"))
     }
 
+    /// The sync point, unless it has left the topic out.
+    pub fn sync_point_unless_skipped(&self, topic: &StreamName) -> Option<HybridTime> {
+        self.sync_point.filter(|_| self.skip_of(topic).is_none())
+    }
+
     /// Why the topic is frozen, if it is.
     pub fn freeze_of(&self, topic: &StreamName) -> Option<ChangeKind> {
         self.pending_of(topic).map(|(kind, _)| kind).find(|kind| kind.freezes())
