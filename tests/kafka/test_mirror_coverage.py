@@ -364,3 +364,11 @@ def test_interrupted_restore_continues_after_its_copy_is_deleted(kafka, mirror, 
     fails("has not finished", mirror.once)
     mirror.ctl("restore", topic, "--set=max.message.bytes=100000")
     assert (kafka.client.values(topic), kafka.client.committed(group)) == ([*copied, "x" * 5000], {0: (4, "")})
+
+
+def test_later_purge_does_not_hide_restored_duplicates(kafka, mirror, topic, copied):
+    mirror.ctl("restore", topic, "--truncate", "--yes")
+    fails("pending", mirror.once)
+    kafka.client.trim(topic, 20)
+    fails("pending", mirror.once)
+    fails("records twice", mirror.ctl, "restore", topic)

@@ -108,8 +108,11 @@ impl Coverage<'_> {
     }
 
     /// Whether the first record after a pending trim repeats an earlier one, or is older than all of them.
-    async fn has_restored_records(&self, client: &Client) -> Result<bool> {
+    pub(crate) async fn has_restored_records(&self, client: &Client) -> Result<bool> {
         let pending = self.status.stored.pending.get(&(self.name.clone(), ChangeKind::Trim));
+        if pending.is_some_and(|change| change.has_duplicates) {
+            return Ok(true);
+        }
         for (&index, &start) in pending.into_iter().flat_map(|change| &change.offsets) {
             if self.copy.partitions.get(&index).is_none_or(|partition| !partition.offsets.contains(&start)) {
                 continue;

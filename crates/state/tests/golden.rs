@@ -500,6 +500,7 @@ fn mirror_entries_and_states_match_golden_files() {
         sync_point: Some(time),
         detail: "why".to_owned(),
         offsets: [(1, Offset::new(2))].into(),
+        has_duplicates: true,
         settings: texts(),
     };
     let topics = TopicPatterns { included: vec!["*".to_owned()], excluded: vec!["scratch-*".to_owned()] };

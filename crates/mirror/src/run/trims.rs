@@ -10,6 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::Session;
 use super::discovery::View;
 use crate::Result;
+use crate::coverage::Coverage;
 use crate::kafka::Partition;
 use crate::kafka::offsets::Offsets;
 use crate::settings::{RETENTION_BYTES, RETENTION_MS, limit};
@@ -60,7 +61,7 @@ pub(super) async fn plan(
         }
     }
     for Partition { topic, .. } in starts.keys().filter(|partition| partition.index == 0) {
-        let change = deferred.remove(topic).map(|(offsets, trims)| {
+        let mut change = deferred.remove(topic).map(|(offsets, trims)| {
             let detail = format!(
                 "Kafka has removed {} from {} before their retention ended",
                 counted(offsets, "offset"),
@@ -68,6 +69,18 @@ pub(super) async fn plan(
             );
             PendingChange { offsets: trims, ..pending_change(detail) }
         });
+        if let Some(change) = &mut change
+            && let Some(earlier) = view.status.pending.get(&(topic.clone(), ChangeKind::Trim))
+        {
+            change.has_duplicates = earlier.has_duplicates;
+            // Only the earlier offsets show where a restore has begun.
+            if change.offsets != earlier.offsets {
+                let status = session.mirror.status(None).await?;
+                let coverage = Coverage { status: &status, name: topic, copy: &view.topics[topic] };
+                change.has_duplicates =
+                    Box::pin(coverage.has_restored_records(&session.mirror.client)).await?;
+            }
+        }
         session.mirror.set_pending(&view.status, topic, ChangeKind::Trim, change).await?;
     }
     Ok(trims)

@@ -53,6 +53,8 @@ pub struct PendingChange {
     pub detail: String,
     /// By partition, the source's start offsets of a trim, or the first offsets that are known to have diverged.
     pub offsets: BTreeMap<u32, Offset>,
+    /// An earlier part of a trim was a restore into Kafka, so the copy has records twice.
+    pub has_duplicates: bool,
     pub settings: BTreeMap<String, String>,
 }
 
@@ -61,7 +63,7 @@ impl PendingChange {
         out.time(self.since)
             .option(self.sync_point.as_ref(), |out, time| _ = out.time(*time))
             .text(&self.detail);
-        encode_offsets(&self.offsets, out);
+        encode_offsets(&self.offsets, out).bool(self.has_duplicates);
         encode_texts(&self.settings, out)
     }
 
@@ -71,6 +73,7 @@ impl PendingChange {
             sync_point: reader.option(Reader::time)?,
             detail: reader.parsed()?,
             offsets: decode_offsets(reader)?,
+            has_duplicates: reader.bool()?,
             settings: decode_texts(reader)?,
         })
     }
