@@ -152,3 +152,26 @@ def test_skipped_topic_is_not_complete_after_its_deletion(kafka, mirror, topic, 
     delete(kafka, topic)
     fails("pending", mirror.once)
     fails("may be incomplete", mirror.ctl, "restore", topic)
+
+
+def delete_while_frozen(kafka, mirror, topic):
+    with mirror:
+        wait_for("the notice", lambda: "not copied until" in mirror.log.read_text())
+        delete(kafka, topic)
+        wait_for("the deletion", lambda: "deleted on Kafka" in str(mirror.status()["pending"]) and mirror.status()["lost_offsets"])
+        mirror.sync()
+    return mirror.pending(), mirror.status()["lost_offsets"]
+
+
+def test_deletion_of_a_recreated_topic_is_a_loss(kafka, mirror, topic, copied):
+    delete(kafka, topic)
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(numbered("new", 5)))
+    assert delete_while_frozen(kafka, mirror, topic) == (["deleted", "loss"], 5)
+
+
+def test_deletion_of_a_diverged_topic_is_a_loss(tmp_path, node, topic):
+    with ApacheKafka(tmp_path, settings={"broker.session.timeout.ms": 6000}) as kafka:
+        mirror = Mirror(node, kafka.addresses, topic)
+        diverge(kafka, mirror, topic, 7)
+        assert delete_while_frozen(kafka, mirror, topic) == (["diverged", "loss"], 7)

@@ -3,7 +3,7 @@
 //! | Job | Modules |
 //! | --- | --- |
 //! | It copies the records of the assigned partitions. | `copier`, `baseline`, `divergence`, `positions` |
-//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `cursors`, `trims`, `promoted` |
+//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `frozen`, `cursors`, `trims`, `promoted` |
 //! | It sends heartbeats. | this one |
 
 mod baseline;
@@ -13,6 +13,7 @@ mod cycle;
 mod deletions;
 mod discovery;
 mod divergence;
+mod frozen;
 mod positions;
 mod promoted;
 mod trims;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::Session;
 use super::baseline::Baselines;
 use super::deletions::Deletions;
+use super::frozen::FrozenTopics;
 use super::positions::{Position, TopicFacts, Validation};
 use super::promoted;
 use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
@@ -28,6 +29,7 @@ use crate::{Acceptance, Error, Result};
 const CONCURRENT_TOPICS: usize = 8;
 /// The number of sync intervals for which a topic must be unknown before it counts as deleted.
 const INTERVALS_UNTIL_DELETED: u32 = 6;
+const THEN_DELETED: &str = "; it was then deleted on Kafka";
 const RECREATED: &str = "; Kafka now has a new topic of this name";
 
 /// The source and the copy at one refresh.
@@ -63,6 +65,7 @@ pub(super) struct Discovery<'a> {
     unsupported: RefCell<BTreeSet<(String, String)>>,
     reported: BTreeSet<(StreamName, ChangeKind)>,
     has_defined: Cell<bool>,
+    frozen_topics: FrozenTopics,
     pub(super) deletions: Deletions,
 }
 
@@ -74,6 +77,7 @@ impl<'a> Discovery<'a> {
             unsupported: RefCell::default(),
             reported: BTreeSet::new(),
             has_defined: Cell::default(),
+            frozen_topics: FrozenTopics::default(),
             deletions: Deletions::default(),
         }
     }
@@ -90,6 +94,7 @@ impl<'a> Discovery<'a> {
         let status = self.review_pending().await?;
         let topics = mirror.topics(None).await?;
         let mut view = View { status, topics, metadata: kafka.metadata(None).await?, ..View::default() };
+        self.frozen_topics.forget_accepted(&view);
         self.unknown_since
             .get_mut()
             .retain(|name, _| view.topics.contains_key(name) && view.metadata.topic(name).is_err());
@@ -194,6 +199,9 @@ impl<'a> Discovery<'a> {
         }
         let Some(settings) = settings else { return self.follow_missing(view, name).await };
         let source = view.metadata.topic(name)?;
+        if matches!(freeze, Some(ChangeKind::Recreated | ChangeKind::Diverged)) {
+            self.frozen_topics.watch(self.session, view, name).await?;
+        }
         if let Some(copy) = copy {
             self.check_same_topic(view, name, copy, source).await?;
         }
@@ -253,13 +261,24 @@ impl<'a> Discovery<'a> {
     async fn follow_missing(&self, view: &View, name: &StreamName) -> Result<Outcome> {
         let mirror = &self.session.mirror;
         // An operator must not accept a replacement that no longer exists.
-        if let Some(recreated) = view.status.pending.get(&(name.clone(), ChangeKind::Recreated)) {
+        if let Some((kind @ (ChangeKind::Recreated | ChangeKind::Diverged), freeze)) =
+            view.status.pending_of(name).find(|(kind, _)| kind.freezes())
+        {
             let responses = self.ask_all_brokers(view, name).await?;
             if responses.iter().all(|found| {
                 found.as_ref().is_err_and(|error| error.is(ResponseError::UnknownTopicOrPartition))
             }) {
-                let change = pending_change(recreated.detail.trim_end_matches(RECREATED));
-                mirror.set_pending(&view.status, name, ChangeKind::Deleted, Some(change)).await?;
+                self.frozen_topics.report_deletion(mirror, view, name).await?;
+                let earlier = freeze.detail.trim_end_matches(RECREATED);
+                // A diverged copy keeps its kind, because it must not thaw if the same topic returns.
+                let (kind, detail) = match kind {
+                    ChangeKind::Diverged => {
+                        (kind, format!("{}{THEN_DELETED}", earlier.trim_end_matches(THEN_DELETED)))
+                    }
+                    _ => (ChangeKind::Deleted, earlier.to_owned()),
+                };
+                let change = PendingChange { offsets: freeze.offsets.clone(), ..pending_change(detail) };
+                mirror.set_pending(&view.status, name, kind, Some(change)).await?;
             }
         }
         if view.status.freeze_of(name).is_some_and(|kind| kind != ChangeKind::Excluded) {
