@@ -175,3 +175,30 @@ def test_deletion_of_a_diverged_topic_is_a_loss(tmp_path, node, topic):
         mirror = Mirror(node, kafka.addresses, topic)
         diverge(kafka, mirror, topic, 7)
         assert delete_while_frozen(kafka, mirror, topic) == (["diverged", "loss"], 7)
+
+
+def test_accidental_compaction_during_an_outage_is_a_loss(kafka, mirror, topic):
+    def is_compacted():
+        kafka.client.produce(topic, batch(["rolls the segment"], key=now().encode()))
+        return 0 not in read_all(kafka.addresses, topic)[0]
+
+    kafka.client.create(topic, settings=COMPACTED | {"cleanup.policy": "delete"})
+    mirror.once()
+    kafka.client.produce(topic, batch(numbered("event", 10), key=b"a"))
+    kafka.client.configure(topic, {"cleanup.policy": "compact"})
+    wait_for("compaction", is_compacted)
+    kafka.client.configure(topic, {"cleanup.policy": "delete"})
+    wait_until_equal(lambda: kafka.client.settings(topic)["cleanup.policy"], "delete")
+    assert reported_loss(mirror) == 9
+
+
+def test_aborted_records_of_a_duramen_source_are_no_loss(tmp_path, node, topic):
+    with Node(tmp_path) as source, RawClient(source.kafka) as writer:
+        mirror = Mirror(node, source.kafka, topic)
+        writer.create(topic)
+        mirror.once()
+        producer = RawProducer(writer, topic)
+        for commits in False, True, False, False:
+            producer.write(topic, "one").write(topic, "two").end(commits)
+        mirror.once()
+        assert (mirror.status()["lost_offsets"], mirror.differences()) == (0, [])

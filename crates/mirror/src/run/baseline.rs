@@ -31,9 +31,12 @@ impl<'a> Baselines<'a> {
                 partition.index,
             ));
         }
-        // An earlier sync point may have covered a copy that the filters have excluded for a while.
-        let predates_reset = copy.partitions.values().any(|stored| stored.created <= self.status.reset);
         let was_selected = selects_topic(&self.included, &self.excluded, partition.topic.as_str());
-        (predates_reset || was_selected).then_some(Offset::ZERO)
+        (predates_reset(self.status, copy) || was_selected).then_some(Offset::ZERO)
     }
+}
+
+/// Whether a sync point that was cleared since may have covered the copy.
+pub(super) fn predates_reset(status: &MirrorStatus, copy: &TopicCopy) -> bool {
+    copy.partitions.values().any(|stored| stored.created <= status.reset)
 }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::ops::Range;
 use std::time::Duration;
 
 use duramen_client::ErrorCode;
@@ -257,15 +258,26 @@ impl Lane<'_> {
         if is_late && position.tail > Offset::ZERO && records < end.since(position.tail) {
             let detail =
                 "the mirror has lagged beyond delete.retention.ms, so the copy may still have deleted keys";
-            let offsets = position.tail.plus(records)..end;
-            self.session
-                .mirror
-                .note(StatusStep::Lose { stream: partition.stream(), id: position.stream, offsets })
+            self.lose(partition, &position, position.tail.plus(records)..end, ChangeKind::Tombstones, detail)
                 .await?;
-            self.raise(partition, ChangeKind::Tombstones, pending_change(detail)).await?;
             position.caught_up = now;
         } else if end >= fetched.stable {
             position.caught_up = now;
+        }
+        let compacted = fetched.compacted_offsets(position.tail);
+        if position.topic.needs_every_record && compacted > 0 {
+            let detail = format!(
+                "Kafka has compacted records before they were copied, most recently before offset {end} of partition {}, although the copy is not compacted",
+                partition.index
+            );
+            self.lose(
+                partition,
+                &position,
+                Offset::new(end.get() - compacted)..end,
+                ChangeKind::Loss,
+                &detail,
+            )
+            .await?;
         }
         position.validation = Validation::Done;
         position.confirmed = Some((began, fetched.stable));
@@ -321,19 +333,13 @@ impl Lane<'_> {
         if self.session.config.accepts_changes_of(partition.topic.as_str()) {
             self.session.positions.accepted_losses.update(|count| count + 1);
         }
-        // The loss is stored before its gap, so that a crash can't hide it.
         if let Some(first) = position.first_uncopied().filter(|first| *first < start) {
-            let offsets = first..start;
-            self.session
-                .mirror
-                .note(StatusStep::Lose { stream: partition.stream(), id: position.stream, offsets })
-                .await?;
             let detail = format!(
                 "Kafka has removed records before they were copied, most recently offsets {first} to {} of partition {}",
                 start.get() - 1,
                 partition.index
             );
-            self.raise(partition, ChangeKind::Loss, pending_change(detail)).await?;
+            self.lose(partition, &position, first..start, ChangeKind::Loss, &detail).await?;
         }
         Ok(moved_to(partition, position, start, SourceMark::default(), Vec::new()))
     }
@@ -348,6 +354,20 @@ impl Lane<'_> {
             .await?;
         self.session.positions.remove_topic(&partition.topic);
         Err(Error::NotReady(detail))
+    }
+
+    /// Counts and reports a loss. That precedes the append of its gap, so that a crash can't hide it.
+    async fn lose(
+        &self,
+        partition: &Partition,
+        position: &Position,
+        offsets: Range<Offset>,
+        kind: ChangeKind,
+        detail: &str,
+    ) -> Result {
+        let step = StatusStep::Lose { stream: partition.stream(), id: position.stream, offsets };
+        self.session.mirror.note(step).await?;
+        self.raise(partition, kind, pending_change(detail)).await
     }
 
     async fn raise(&self, partition: &Partition, kind: ChangeKind, change: PendingChange) -> Result {

@@ -16,7 +16,7 @@ use kafka_protocol::ResponseError;
 use tokio::time::Instant;
 
 use super::Session;
-use super::baseline::Baselines;
+use super::baseline::{Baselines, predates_reset};
 use super::deletions::Deletions;
 use super::frozen::FrozenTopics;
 use super::positions::{Position, TopicFacts, Validation};
@@ -223,6 +223,9 @@ impl<'a> Discovery<'a> {
         }
         let may_be_compacted =
             wanted.is_compacted() || copy.is_some_and(|copy| copy.topic.config.is_or_was_compacted());
+        let is_copy_compacted = copy.map_or(may_be_compacted, |copy| copy.topic.config.is_or_was_compacted());
+        let is_first_copy =
+            view.status.sync_point.is_none() && !copy.is_some_and(|copy| predates_reset(&view.status, copy));
         let retention =
             Duration::from_millis(settings::limit(&wanted.settings, DELETE_RETENTION_MS).unwrap_or(u64::MAX));
         match self.define(view, name, source, wanted).await {
@@ -233,6 +236,7 @@ impl<'a> Discovery<'a> {
                 Outcome::Copied(TopicFacts {
                     id: source.id,
                     tombstone_retention: may_be_compacted.then_some(retention),
+                    needs_every_record: !is_copy_compacted && !is_first_copy,
                 })
             }),
         }

@@ -36,6 +36,8 @@ pub(super) struct TopicFacts {
     pub(super) id: Uuid,
     /// `delete.retention.ms`, if the source may have compacted the topic.
     pub(super) tombstone_retention: Option<Duration>,
+    /// The copy was never compacted, and is past the old records of a first copy. So a record that Kafka has compacted is a loss.
+    pub(super) needs_every_record: bool,
 }
 
 #[derive(Debug, Clone)]
