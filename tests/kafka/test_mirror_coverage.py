@@ -347,9 +347,10 @@ def test_restore_warns_of_an_open_transaction(client, mirror, topic):
     client.create(topic)
     producer = RawProducer(client, topic)
     producer.write(topic, "open")
-    client.produce(topic, batch(["later"]))
-    result = mirror.ctl("restore", topic)
-    producer.abort()
+    client.produce(topic, batch(["x" * 5000]))
+    fails("exit code 3", mirror.ctl, "restore", topic, "--set=max.message.bytes=1000")
+    producer.commit()
+    result = mirror.ctl("restore", topic, "--set=max.message.bytes=100000")
     assert result["records"] == 1 and has_warning(result, "still open")
 
 

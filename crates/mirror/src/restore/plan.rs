@@ -225,25 +225,23 @@ impl Planner<'_> {
 
     /// The restored state lacks the records of a transaction that may still commit. A mirrored topic has no transactions.
     async fn warn_of_open_transactions(&mut self) -> Result {
-        let Restore { client, plan, .. } = &mut self.restore;
+        let Restore { client, plan, progress, .. } = &mut self.restore;
         let mut token = None;
-        loop {
+        while !progress.omits_transaction {
             let page = client.list_transactions(TRANSACTIONS_PER_PAGE, token.as_deref()).await?;
-            let open = page.items.iter().find(|transaction| {
-                transaction.started <= plan.as_of
-                    && transaction.partitions.iter().any(|partition| partition.topic == plan.source.as_str())
-            });
-            plan.warnings.extend(open.map(|transaction| {
-                format!(
-                    "transaction {:?} is still open in {}, so its records may not be restored; stop the producers, and wait for it to end",
-                    transaction.transactional_id, plan.source
-                )
-            }));
-            token = page.next;
-            if open.is_some() || token.is_none() {
-                return Ok(());
-            }
+            let earlier = page.items.iter().filter(|transaction| transaction.started <= plan.as_of);
+            let mut partitions = earlier.flat_map(|transaction| &transaction.partitions);
+            progress.omits_transaction = partitions.any(|partition| partition.topic == plan.source.as_str());
+            let Some(next) = page.next else { break };
+            token = Some(next);
         }
+        if progress.omits_transaction {
+            plan.warnings.push(format!(
+                "a transaction in {} was still open at the restored time, so its records may be missing; see `duramenctl transaction list`",
+                plan.source
+            ));
+        }
+        Ok(())
     }
 
     /// A stream may have kept the mirror from copying Kafka's topic of the same name.

@@ -56,6 +56,8 @@ pub(super) struct Progress {
     pub(super) producer_epoch: u16,
     pub(super) settings: Settings,
     pub(super) skips_groups: bool,
+    /// A transaction of the source was open at the first attempt.
+    pub(super) omits_transaction: bool,
     pub(super) phase: Phase,
     #[serde(skip)]
     pub(super) bases: Offsets,
