@@ -202,3 +202,18 @@ def test_aborted_records_of_a_duramen_source_are_no_loss(tmp_path, node, topic):
             producer.write(topic, "one").write(topic, "two").end(commits)
         mirror.once()
         assert (mirror.status()["lost_offsets"], mirror.differences()) == (0, [])
+
+
+def test_loss_during_the_prompt_stays_pending(kafka, node, mirror, topic, copied):
+    write_and_purge(kafka, topic)
+    fails("pending", mirror.once)
+    terminal, child = pty.openpty()
+    command = [BINARIES / "duramenctl", "-e", f"http://{node.host}:{CLIENT_PORT}", "mirror", "accept", mirror.name, topic, "--only=loss"]
+    with subprocess.Popen(command, stdin=child, stdout=child, stderr=child) as process, open(terminal, "r+b", buffering=0) as screen:
+        os.close(child)
+        wait_for("the prompt", lambda: b"?" in screen.read(4096))
+        write_and_purge(kafka, topic)
+        fails("pending", mirror.once)
+        screen.write(b"y\n")
+        assert process.wait(DEADLINE_SECONDS) == 0
+    assert "loss" in mirror.pending()

@@ -69,7 +69,14 @@ impl Acceptance {
             self.change_copy(mirror, copy).await?;
         }
         // The freeze is cleared last, so that no change of the old copy is pending for the new one.
-        for kind in self.changes.keys().rev() {
+        for (kind, change) in self.changes.iter().rev() {
+            // Nothing would raise a further loss again that has happened since the plan.
+            if *kind == ChangeKind::Loss {
+                let pending = mirror.status(None).await?.stored.pending;
+                if pending.get(&(self.topic.clone(), *kind)) != Some(change) {
+                    continue;
+                }
+            }
             mirror.note(StatusStep::Clear(self.topic.clone(), *kind)).await?;
         }
         Ok(())
