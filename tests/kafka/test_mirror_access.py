@@ -21,7 +21,7 @@ from confluent_kafka.admin import AclBinding, AdminClient
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from mirrored import Mirror
 from node import BINARIES, CLIENT_PORT
-from processes import DEADLINE_SECONDS, CommandError, run, wait_for
+from processes import DEADLINE_SECONDS, CommandError, run, wait_for, wait_until_equal
 
 TLS_PORT, SASL_PORT = 18712, 18713
 LOGIN_MODULES = {
@@ -150,6 +150,24 @@ def test_missing_permission_is_reported_and_is_no_deletion(kafka, node, topic, g
         set_access(kafka, topic, ["ALL"], permission="DENY")
         status = wait_for("an old sync point", lambda: (status := mirror.status())["sync_point_age_seconds"] > 6 and status)
     assert "TopicAuthorizationFailed" in status["waiting_for"] and not status["pending"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("granted", ["DESCRIBE", "DESCRIBE_CONFIGS"])
+def test_loss_is_counted_while_a_permission_is_missing(kafka, node, topic, tmp_path, granted):
+    (tmp_path / "secret").write_text("secret")
+    mirror = secured(node, kafka, topic, sasl="plain", username="backup", password_file=tmp_path / "secret")
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["record"] * 10))
+    kafka.client.trim(topic, 2)
+    set_access(kafka, topic, {"DESCRIBE", granted})
+    with mirror:
+        wait_for("the error", lambda: "TopicAuthorizationFailed" in (mirror.status()["waiting_for"] or ""))
+        if granted == "DESCRIBE":
+            kafka.client.delete(topic)
+        else:
+            kafka.client.trim(topic, 10)
+        wait_until_equal(lambda: (mirror.pending(), mirror.status()["lost_offsets"]), (["loss"], 8))
 
 
 def scripted(responses, requests):

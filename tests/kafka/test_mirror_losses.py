@@ -156,7 +156,7 @@ def test_skipped_topic_is_not_complete_after_its_deletion(kafka, mirror, topic, 
 
 def delete_while_frozen(kafka, mirror, topic):
     with mirror:
-        wait_for("the notice", lambda: "not copied until" in mirror.log.read_text())
+        wait_for("the notice", lambda: "records that are not being copied" in mirror.log.read_text())
         delete(kafka, topic)
         wait_for("the deletion", lambda: "deleted on Kafka" in str(mirror.status()["pending"]) and mirror.status()["lost_offsets"])
         mirror.sync()

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use duramen_types::mirror::{
-    ChangeKind, PartitionSync, PendingChange, RetiredCopy, StatusStep, Step, TopicCopy, TopicStep,
+    Baseline, ChangeKind, PartitionSync, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
 };
 use duramen_types::{HybridTime, StreamName};
 
-use crate::{Error, Mirror, Result, retired};
+use crate::{Error, Mirror, Result, baseline};
 
 /// The changes that were pending when it was planned. Later ones stay pending, or are raised again.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Acceptance {
     pub undo_as_of: HybridTime,
     /// An interrupted acceptance may have deleted it already.
     copy: Option<TopicCopy>,
-    retired: RetiredCopy,
+    baseline: Baseline,
 }
 
 impl Acceptance {
@@ -43,9 +43,9 @@ impl Acceptance {
                 "see `duramenctl mirror status`",
             ));
         }
-        let retired =
-            copy.as_ref().map(|copy| retired::describe(&status.stored, topic, copy)).unwrap_or_default();
-        Ok(Self { topic: topic.clone(), changes, undo_as_of: status.time, copy, retired })
+        let baseline =
+            copy.as_ref().map(|copy| baseline::after_copy(&status.stored, topic, copy)).unwrap_or_default();
+        Ok(Self { topic: topic.clone(), changes, undo_as_of: status.time, copy, baseline })
     }
 
     pub fn deletes_copy(&self) -> bool {
@@ -85,7 +85,8 @@ impl Acceptance {
     async fn change_copy(&self, mirror: &Mirror, copy: &TopicCopy) -> Result {
         let id = copy.partitions.get(&0).map(|first| first.id).unwrap_or_default();
         if self.deletes_copy() {
-            mirror.note(StatusStep::Retire(self.topic.clone(), self.retired.clone())).await?;
+            mirror.note(StatusStep::Reset).await?;
+            mirror.note(StatusStep::SetBaseline(self.topic.clone(), self.baseline.clone())).await?;
             return mirror.change(Step::Topic(self.topic.clone(), TopicStep::Delete(id))).await.map(drop);
         }
         if let Some(change) = self.changes.get(&ChangeKind::Settings) {

@@ -13,6 +13,7 @@
 //! The futures are not `Send`. Each command runs in one task, because it only moves compressed batches.
 
 mod accept;
+mod baseline;
 mod check;
 mod config;
 mod coverage;
@@ -20,7 +21,6 @@ mod error;
 mod kafka;
 mod promote;
 mod restore;
-mod retired;
 mod run;
 mod settings;
 mod stored;

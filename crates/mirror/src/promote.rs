@@ -20,7 +20,7 @@ use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::kafka::{Kafka, Partition};
 use crate::run::group_label;
 use crate::settings::{RETENTION_BYTES, RETENTION_MS, UNLIMITED_RETENTION};
-use crate::{Config, Error, Mirror, Result, Status, retired};
+use crate::{Config, Error, Mirror, Result, Status, baseline};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Kafka doesn't show whether a producer is running, so its topics must be idle for this many sync intervals, or twice as many once
@@ -292,7 +292,7 @@ impl<'a> Promotion<'a> {
             let copy = self.copies.get(name).filter(|_| !self.is_all);
             (
                 name.clone(),
-                copy.map(|copy| retired::describe(&self.status.stored, name, copy)).unwrap_or_default(),
+                copy.map(|copy| baseline::after_copy(&self.status.stored, name, copy)).unwrap_or_default(),
             )
         });
         self.mirror.note(StatusStep::Promote { topics: topics.collect(), is_all: self.is_all }).await?;

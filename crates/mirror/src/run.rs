@@ -2,21 +2,22 @@
 //!
 //! | Job | Modules |
 //! | --- | --- |
-//! | It copies the records of the assigned partitions. | `copier`, `baseline`, `divergence`, `positions` |
-//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `frozen`, `cursors`, `trims`, `promoted` |
+//! | It copies the records of the assigned partitions. | `copier`, `divergence`, `losses`, `positions` |
+//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `first_copy`, `uncopied`, `cursors`, `trims`, `promoted` |
 //! | It sends heartbeats. | this one |
 
-mod baseline;
 mod copier;
 mod cursors;
 mod cycle;
 mod deletions;
 mod discovery;
 mod divergence;
-mod frozen;
+mod first_copy;
+mod losses;
 mod positions;
 mod promoted;
 mod trims;
+mod uncopied;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

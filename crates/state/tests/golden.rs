@@ -504,7 +504,7 @@ fn mirror_entries_and_states_match_golden_files() {
         settings: texts(),
     };
     let topics = TopicPatterns { included: vec!["*".to_owned()], excluded: vec!["scratch-*".to_owned()] };
-    let retired = RetiredCopy { source: "id".to_owned(), ends: [(1, Offset::new(2))].into() };
+    let baseline = Baseline { source: "id".to_owned(), offsets: [(1, Offset::new(2))].into() };
     let status = [
         StatusStep::Acquire(Registration {
             cluster_id: "kafka".to_owned(),
@@ -518,12 +518,12 @@ fn mirror_entries_and_states_match_golden_files() {
         StatusStep::Clear(name.clone(), ChangeKind::Loss),
         StatusStep::Skip(texts()),
         StatusStep::Lose { stream: name.clone(), id, offsets: Offset::new(1)..Offset::new(3) },
-        StatusStep::Promote { topics: [("other".parse().unwrap(), retired.clone())].into(), is_all: false },
+        StatusStep::Promote { topics: [("other".parse().unwrap(), baseline.clone())].into(), is_all: false },
         StatusStep::Release,
         StatusStep::Reset,
         StatusStep::Resume,
         StatusStep::Cover,
-        StatusStep::Retire(name.clone(), retired),
+        StatusStep::SetBaseline(name.clone(), baseline),
     ];
     let define = TopicStep::Define {
         existing: None,

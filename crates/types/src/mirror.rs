@@ -9,7 +9,7 @@ mod status;
 pub use self::copy::{CopiedBatches, CursorCopy, MirrorStamp, PartitionCopy, SourceMark, TopicCopy};
 pub use self::op::{CursorUpdate, MirrorOp, PartitionSync, StatusStep, Step, TopicStep};
 pub use self::status::{
-    ChangeKind, Loss, MirrorStatus, PendingChange, Registration, RetiredCopy, TopicPatterns,
+    Baseline, ChangeKind, Loss, MirrorStatus, PendingChange, Registration, TopicPatterns,
 };
 pub use crate::names::MirrorName;
 use crate::{DecodeError, Offset, Reader};

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader};
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::Encodable as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -79,6 +79,11 @@ impl Connection {
 
     pub(crate) fn is_usable(&self) -> bool {
         self.last_used.elapsed() < MAX_IDLE && self.expires.is_none_or(|expires| Instant::now() < expires)
+    }
+
+    /// Whether the broker keeps Apache Kafka's log files, in which only compaction leaves gaps. Duramen omits aborted records too.
+    pub(crate) fn has_dense_log(&self) -> bool {
+        self.versions.contains_key(&(ApiKey::AlterReplicaLogDirs as i16))
     }
 
     pub(crate) async fn call<R: Api>(&mut self, request: &R) -> Result<R::Response> {

@@ -32,16 +32,6 @@ impl Fetched {
         self.batches.last().map(|(batch, _)| batch.offsets.end)
     }
 
-    /// The number of offsets from `start` on whose records Kafka's cleaner has removed. An empty batch doesn't count, because a Duramen
-    /// source also sends one for aborted records.
-    pub(crate) fn compacted_offsets(&self, start: Offset) -> u64 {
-        let present = self.batches.iter().map(|(batch, is_committed)| match is_committed {
-            true => u64::from(batch.count),
-            false => batch.offsets.end.since(batch.offsets.start),
-        });
-        present.fold(self.end().unwrap_or(start).since(start), u64::saturating_sub)
-    }
-
     fn parse(partition: &Partition, data: PartitionData) -> Result<Self> {
         check(data.error_code, None, format_args!("the fetch of {partition}"))?;
         let stable = offset(data.last_stable_offset).ok_or_else(|| omitted("the last stable offset"))?;

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::ops::Range;
 use std::time::Duration;
 
 use duramen_client::ErrorCode;
@@ -17,9 +16,9 @@ use futures::stream::FuturesUnordered;
 use kafka_protocol::ResponseError;
 use tokio::time::{Instant, sleep};
 
-use super::Session;
 use super::divergence::CopyEnd;
 use super::positions::{LaneId, Position, Validation};
+use super::{Session, losses};
 use crate::check::records::{Comparison, Extent};
 use crate::kafka::fetch::{self, Fetched};
 use crate::kafka::offsets::{self, Bound};
@@ -258,19 +257,28 @@ impl Lane<'_> {
         if is_late && position.tail > Offset::ZERO && records < end.since(position.tail) {
             let detail =
                 "the mirror has lagged beyond delete.retention.ms, so the copy may still have deleted keys";
-            self.lose(partition, &position, position.tail.plus(records)..end, ChangeKind::Tombstones, detail)
-                .await?;
+            losses::report(
+                self.session,
+                partition,
+                &position,
+                position.tail.plus(records)..end,
+                ChangeKind::Tombstones,
+                detail,
+            )
+            .await?;
             position.caught_up = now;
         } else if end >= fetched.stable {
             position.caught_up = now;
         }
-        let compacted = fetched.compacted_offsets(position.tail);
-        if position.topic.needs_every_record && compacted > 0 {
+        let compacted = end.since(position.tail).saturating_sub(records);
+        let is_log_dense = self.connection.as_ref().is_some_and(Connection::has_dense_log);
+        if position.topic.needs_every_record && is_log_dense && compacted > 0 {
             let detail = format!(
                 "Kafka has compacted records before they were copied, most recently before offset {end} of partition {}, although the copy is not compacted",
                 partition.index
             );
-            self.lose(
+            losses::report(
+                self.session,
                 partition,
                 &position,
                 Offset::new(end.get() - compacted)..end,
@@ -333,14 +341,7 @@ impl Lane<'_> {
         if self.session.config.accepts_changes_of(partition.topic.as_str()) {
             self.session.positions.accepted_losses.update(|count| count + 1);
         }
-        if let Some(first) = position.first_uncopied().filter(|first| *first < start) {
-            let detail = format!(
-                "Kafka has removed records before they were copied, most recently offsets {first} to {} of partition {}",
-                start.get() - 1,
-                partition.index
-            );
-            self.lose(partition, &position, first..start, ChangeKind::Loss, &detail).await?;
-        }
+        losses::check_start(self.session, partition, &position, start).await?;
         Ok(moved_to(partition, position, start, SourceMark::default(), Vec::new()))
     }
 
@@ -350,29 +351,13 @@ impl Lane<'_> {
             position.tail, partition.index
         );
         let offsets = BTreeMap::from([(partition.index, from.min(position.tail))]);
-        self.raise(partition, ChangeKind::Diverged, PendingChange { offsets, ..pending_change(&detail) })
+        let change = PendingChange { offsets, ..pending_change(&detail) };
+        self.session
+            .mirror
+            .note(StatusStep::Raise(partition.topic.clone(), ChangeKind::Diverged, change))
             .await?;
         self.session.positions.remove_topic(&partition.topic);
         Err(Error::NotReady(detail))
-    }
-
-    /// Counts and reports a loss. That precedes the append of its gap, so that a crash can't hide it.
-    async fn lose(
-        &self,
-        partition: &Partition,
-        position: &Position,
-        offsets: Range<Offset>,
-        kind: ChangeKind,
-        detail: &str,
-    ) -> Result {
-        let step = StatusStep::Lose { stream: partition.stream(), id: position.stream, offsets };
-        self.session.mirror.note(step).await?;
-        self.raise(partition, kind, pending_change(detail)).await
-    }
-
-    async fn raise(&self, partition: &Partition, kind: ChangeKind, change: PendingChange) -> Result {
-        self.session.positions.needs_refresh.set(true);
-        self.session.mirror.note(StatusStep::Raise(partition.topic.clone(), kind, change)).await
     }
 
     /// Each append has its index in `results`.

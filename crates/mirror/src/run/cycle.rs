@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::cursors::{CursorPlanner, SourceGroups};
 use super::discovery::{Discovery, View};
 use super::positions::Delay;
-use super::{Event, Session, trims};
+use super::{Event, Session, losses, trims};
 use crate::error::RETRY_FOR;
 use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::stored::pending_change;
@@ -144,12 +144,6 @@ impl<'a> Cycles<'a> {
             return Err(Error::NotReady("records were purged before they were copied".to_owned()));
         }
         if let Some(delay) = positions.delay(&cycle.watermarks, cycle.watermarks_read) {
-            // The first sync point may be hours away.
-            let MirrorStatus { covered_topics, registration, .. } = &mut self.view.status;
-            if *covered_topics != registration.topics && positions.have_begun(&cycle.watermarks) {
-                self.session.mirror.note(StatusStep::Cover).await?;
-                covered_topics.clone_from(&registration.topics);
-            }
             return Ok(Progress::Waiting(delay));
         }
         let cycle = self.cycle.take().expect("it was checked above");
@@ -164,6 +158,7 @@ impl<'a> Cycles<'a> {
         if (self.cycle.is_some() || self.view.obstacle.is_some())
             && let Ok(starts) = self.list(Bound::Start).await
         {
+            losses::check_stalled(self.session, &self.view.status, &starts).await?;
             let tails = starts.keys().filter_map(|partition| {
                 Some((
                     partition.clone(),

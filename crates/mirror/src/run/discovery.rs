@@ -9,22 +9,22 @@ use duramen_types::kafka::{MAX_PARTITIONS, TopicConfig};
 use duramen_types::mirror::{
     ChangeKind, MirrorStatus, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
 };
-use duramen_types::{HybridTime, StreamName, counted};
+use duramen_types::{HybridTime, Offset, StreamName, counted};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use kafka_protocol::ResponseError;
 use tokio::time::Instant;
 
 use super::Session;
-use super::baseline::{Baselines, predates_reset};
 use super::deletions::Deletions;
-use super::frozen::FrozenTopics;
+use super::first_copy::store_baselines;
 use super::positions::{Position, TopicFacts, Validation};
 use super::promoted;
+use super::uncopied::UncopiedTopics;
 use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
 use crate::settings::{self, DELETE_RETENTION_MS, Settings};
 use crate::stored::pending_change;
-use crate::{Acceptance, Error, Result};
+use crate::{Acceptance, Error, Result, baseline};
 
 const CONCURRENT_TOPICS: usize = 8;
 /// The number of sync intervals for which a topic must be unknown before it counts as deleted.
@@ -65,7 +65,7 @@ pub(super) struct Discovery<'a> {
     unsupported: RefCell<BTreeSet<(String, String)>>,
     reported: BTreeSet<(StreamName, ChangeKind)>,
     has_defined: Cell<bool>,
-    frozen_topics: FrozenTopics,
+    uncopied: UncopiedTopics,
     pub(super) deletions: Deletions,
 }
 
@@ -77,7 +77,7 @@ impl<'a> Discovery<'a> {
             unsupported: RefCell::default(),
             reported: BTreeSet::new(),
             has_defined: Cell::default(),
-            frozen_topics: FrozenTopics::default(),
+            uncopied: UncopiedTopics::default(),
             deletions: Deletions::default(),
         }
     }
@@ -94,7 +94,6 @@ impl<'a> Discovery<'a> {
         let status = self.review_pending().await?;
         let topics = mirror.topics(None).await?;
         let mut view = View { status, topics, metadata: kafka.metadata(None).await?, ..View::default() };
-        self.frozen_topics.forget_accepted(&view);
         self.unknown_since
             .get_mut()
             .retain(|name, _| view.topics.contains_key(name) && view.metadata.topic(name).is_err());
@@ -102,7 +101,12 @@ impl<'a> Discovery<'a> {
         let included = Vec::from_iter(
             view.metadata.topics.keys().filter(|name| config.includes_topic(name.as_str())).cloned(),
         );
-        let settings = topics::settings(kafka, &view.metadata.origin, &included, settings::is_copied).await?;
+        let without_baseline = store_baselines(self.session, &mut view, &included).await?;
+        self.uncopied.review(mirror, &view).await?;
+        let mut settings =
+            topics::settings(kafka, &view.metadata.origin, &included, settings::is_copied).await?;
+        // A topic without settings is not copied.
+        settings.extend(without_baseline.into_iter().map(|(name, error)| (name, Err(error))));
         let names = BTreeSet::from_iter(
             included.iter().chain(view.topics.keys()).chain(&view.status.promoted).cloned(),
         );
@@ -125,12 +129,11 @@ impl<'a> Discovery<'a> {
         }
 
         let mut copies = std::mem::take(&mut view.topics);
-        let baselines = Baselines::new(&view.status);
         let mut assigned = BTreeMap::new();
         for (name, outcome) in outcomes {
             match (outcome, copies.remove(&name).filter(TopicCopy::is_complete)) {
                 (Ok(Outcome::Copied(facts)), Some(copy)) => {
-                    assigned.extend(positions_of(&view, &baselines, &name, &copy, facts));
+                    assigned.extend(positions_of(&view, &name, &copy, facts));
                     view.topics.insert(name, copy);
                 }
                 (Ok(Outcome::Copied(_)), None) => {
@@ -199,8 +202,9 @@ impl<'a> Discovery<'a> {
         }
         let Some(settings) = settings else { return self.follow_missing(view, name).await };
         let source = view.metadata.topic(name)?;
-        if matches!(freeze, Some(ChangeKind::Recreated | ChangeKind::Diverged)) {
-            self.frozen_topics.watch(self.session, view, name).await?;
+        let is_unreadable = copy.is_none() && settings.as_ref().is_err_and(|error| !error.is_transient());
+        if is_unreadable || matches!(freeze, Some(ChangeKind::Recreated | ChangeKind::Diverged)) {
+            self.uncopied.watch(self.session, view, name).await?;
         }
         if let Some(copy) = copy {
             self.check_same_topic(view, name, copy, source).await?;
@@ -224,8 +228,7 @@ impl<'a> Discovery<'a> {
         let may_be_compacted =
             wanted.is_compacted() || copy.is_some_and(|copy| copy.topic.config.is_or_was_compacted());
         let is_copy_compacted = copy.map_or(may_be_compacted, |copy| copy.topic.config.is_or_was_compacted());
-        let is_first_copy =
-            view.status.sync_point.is_none() && !copy.is_some_and(|copy| predates_reset(&view.status, copy));
+        let is_first_copy = view.status.baselines.contains_key(name);
         let retention =
             Duration::from_millis(settings::limit(&wanted.settings, DELETE_RETENTION_MS).unwrap_or(u64::MAX));
         match self.define(view, name, source, wanted).await {
@@ -272,7 +275,7 @@ impl<'a> Discovery<'a> {
             if responses.iter().all(|found| {
                 found.as_ref().is_err_and(|error| error.is(ResponseError::UnknownTopicOrPartition))
             }) {
-                self.frozen_topics.report_deletion(mirror, view, name).await?;
+                self.uncopied.report_deletion(mirror, view, name).await?;
                 let earlier = freeze.detail.trim_end_matches(RECREATED);
                 // A diverged copy keeps its kind, because it must not thaw if the same topic returns.
                 let (kind, detail) = match kind {
@@ -425,7 +428,6 @@ fn disagreement(name: &StreamName) -> Error {
 /// The stored positions of the partitions that have a leader.
 fn positions_of(
     view: &View,
-    baselines: &Baselines<'_>,
     name: &StreamName,
     copy: &TopicCopy,
     topic: TopicFacts,
@@ -438,7 +440,11 @@ fn positions_of(
             leader: view.metadata.leader(&partition).ok()?.clone(),
             tail: stored.offsets.end,
             mark: stored.mark,
-            baseline: baselines.of(&partition, copy),
+            baseline: view
+                .status
+                .baselines
+                .get(name)
+                .map_or(Offset::ZERO, |stored| baseline::first_uncopied(stored, topic.id, *index)),
             validation: Validation::Epoch,
             confirmed: None,
             caught_up: view.status.sync_point.unwrap_or_default().max(stored.created),

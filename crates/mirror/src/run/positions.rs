@@ -47,8 +47,8 @@ pub(super) struct Position {
     pub(super) leader: Leader,
     pub(super) tail: Offset,
     pub(super) mark: SourceMark,
-    /// See [`Baselines::of`](super::baseline::Baselines::of).
-    pub(super) baseline: Option<Offset>,
+    /// The copy is not expected to have the records before this offset.
+    pub(super) baseline: Offset,
     pub(super) validation: Validation,
     /// When the last fetch began that has found the tail valid, and the source's last stable offset then.
     pub(super) confirmed: Option<(Instant, Offset)>,
@@ -61,9 +61,8 @@ pub(super) struct Position {
 
 impl Position {
     /// The offset from which records are lost if the source has removed them.
-    pub(super) fn first_uncopied(&self) -> Option<Offset> {
-        let has_begun = self.tail > Offset::ZERO || self.confirmed.is_some();
-        if has_begun { Some(self.tail) } else { self.baseline }
+    pub(super) fn first_uncopied(&self) -> Offset {
+        if self.tail > Offset::ZERO { self.tail } else { self.baseline }
     }
 
     fn is_in(&self, (address, number): &LaneId) -> bool {
@@ -153,10 +152,13 @@ impl Positions {
         self.needs_refresh.set(true);
     }
 
-    /// Whether each of these partitions would count a removal as a loss.
-    pub(super) fn have_begun(&self, partitions: &Offsets) -> bool {
+    /// The partitions that can't advance until an operator has fixed the cause.
+    pub(super) fn stalled(&self) -> Vec<(Partition, Position)> {
         let all = self.all.borrow();
-        partitions.keys().all(|partition| all.get(partition).and_then(Position::first_uncopied).is_some())
+        let stalled = all
+            .iter()
+            .filter(|(_, position)| position.error.as_ref().is_some_and(|error| !error.is_transient()));
+        stalled.map(|(partition, position)| (partition.clone(), position.clone())).collect()
     }
 
     /// Says what keeps the partitions from these high watermarks, which were read before `read`.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::Session;
 use super::discovery::View;
+use crate::baseline;
 use crate::kafka::offsets::{self, Bound};
-use crate::retired;
 
 const REASON: &str = "Kafka has records from after its promotion; move those records and their producers, and then delete the topic there or exclude it";
 
@@ -21,9 +21,9 @@ pub(super) async fn find_written(session: &Session<'_>, view: &View) -> BTreeMap
 
     names.retain(|name| status.skip_of(name).is_some_and(|reason| reason == REASON));
     for (partition, end) in ends {
-        if let Some(copy) = status.retired.get(&partition.topic)
+        if let Some(stored) = status.baselines.get(&partition.topic)
             && let Ok(source) = metadata.topic(&partition.topic)
-            && end > retired::first_uncopied(copy, source.id, partition.index)
+            && end > baseline::first_uncopied(stored, source.id, partition.index)
         {
             names.insert(partition.topic);
         }

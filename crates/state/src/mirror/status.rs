@@ -52,24 +52,22 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::SyncPoint(point) if (status.reset..=time).contains(point) => {
             status.sync_point = status.sync_point.max(Some(*point));
             status.delay.clear();
-            status.covered_topics.clone_from(&status.registration.topics);
-            let mut retired = std::mem::take(&mut status.retired);
-            retired.retain(|topic, _| {
+            let mut baselines = std::mem::take(&mut status.baselines);
+            baselines.retain(|topic, _| {
                 status.promoted.contains(topic)
                     || status.freeze_of(topic).is_some()
                     || status.skip_of(topic).is_some()
             });
-            status.retired = retired;
+            status.baselines = baselines;
         }
         StatusStep::SyncPoint(_) => {}
         StatusStep::Cover => status.covered_topics.clone_from(&status.registration.topics),
         StatusStep::Reset => reset(status, time),
-        StatusStep::Retire(topic, copy) => {
-            // The limit must not block an acceptance. Without the entry, the replacement counts its losses from offset 0.
-            if check_limit(status.retired.len(), "retired copies", MAX_MIRROR_ITEMS).is_ok() {
-                status.retired.insert(topic.clone(), copy.clone());
+        StatusStep::SetBaseline(topic, baseline) => {
+            // The limit must not block a copy or an acceptance. Without the entry, too many offsets may count as lost.
+            if status.baselines.len() < MAX_MIRROR_ITEMS {
+                status.baselines.insert(topic.clone(), baseline.clone());
             }
-            reset(status, time);
         }
         StatusStep::Raise(topic, ..) if status.promoted.contains(topic) => {}
         StatusStep::Raise(topic, kind, change) => {
@@ -103,9 +101,9 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::Promote { topics, is_all } => {
             check_limit(status.promoted.len(), "promoted topics", MAX_MIRROR_ITEMS)?;
             status.pending.retain(|(topic, _), _| !topics.contains_key(topic));
-            for (topic, copy) in topics {
+            for (topic, baseline) in topics {
                 if status.promoted.insert(topic.clone()) && !*is_all {
-                    status.retired.insert(topic.clone(), copy.clone());
+                    status.baselines.insert(topic.clone(), baseline.clone());
                 }
             }
             if *is_all {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::status::{decode_texts, encode_texts};
-use super::{ChangeKind, MirrorName, PendingChange, Registration, RetiredCopy, offset};
+use super::{Baseline, ChangeKind, MirrorName, PendingChange, Registration, offset};
 use crate::kafka::{CommittedOffset, TopicConfig};
 use crate::{
     Choice as _, CursorName, DecodeError, HybridTime, Offset, Reader, StreamConfig, StreamId, StreamName,
@@ -54,14 +54,13 @@ pub enum StatusStep {
         offsets: Range<Offset>,
     },
     Promote {
-        topics: BTreeMap<StreamName, RetiredCopy>,
+        topics: BTreeMap<StreamName, Baseline>,
         is_all: bool,
     },
     /// Lets a paused or promoted mirror run again. The process that held it must acquire it again.
     Resume,
-    /// Clears the sync point, and remembers a frozen copy that is about to be deleted.
-    Retire(StreamName, RetiredCopy),
-    /// Notes that every selected partition was fetched, so that later removals are losses. A sync point implies that.
+    SetBaseline(StreamName, Baseline),
+    /// Notes that the selected topics have their baselines. Those that appear later get none.
     Cover,
 }
 
@@ -138,10 +137,10 @@ impl StatusStep {
             }
             Self::Promote { topics, is_all } => out
                 .u8(10)
-                .list(topics, |out, (topic, copy)| copy.encode(out.text(topic.as_str())))
+                .list(topics, |out, (topic, baseline)| baseline.encode(out.text(topic.as_str())))
                 .bool(*is_all),
             Self::Resume => out.u8(11),
-            Self::Retire(topic, copy) => copy.encode(out.u8(12).text(topic.as_str())),
+            Self::SetBaseline(topic, baseline) => baseline.encode(out.u8(12).text(topic.as_str())),
             Self::Cover => out.u8(13),
         }
     }
@@ -162,11 +161,11 @@ impl StatusStep {
                 offsets: offset(reader)?..offset(reader)?,
             },
             10 => Self::Promote {
-                topics: reader.sorted(|reader| Ok((reader.parsed()?, RetiredCopy::decode(reader)?)))?,
+                topics: reader.sorted(|reader| Ok((reader.parsed()?, Baseline::decode(reader)?)))?,
                 is_all: reader.bool()?,
             },
             11 => Self::Resume,
-            12 => Self::Retire(reader.parsed()?, RetiredCopy::decode(reader)?),
+            12 => Self::SetBaseline(reader.parsed()?, Baseline::decode(reader)?),
             13 => Self::Cover,
             other => return reader.invalid(format!("unknown step {other} for the status of a mirror")),
         })

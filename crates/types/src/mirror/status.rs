@@ -88,22 +88,22 @@ pub struct Loss {
     pub end: Offset,
 }
 
-/// What a copy had when it was deleted or promoted. Any later record on the source was not copied.
+/// Where the uncopied records of a topic begin. The earlier ones were in a deleted or promoted copy, or were gone before the backup began.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RetiredCopy {
+pub struct Baseline {
     /// The source's topic id.
     pub source: String,
-    /// By partition, the offset up to which the copy had that topic's records.
-    pub ends: BTreeMap<u32, Offset>,
+    /// By partition. Any other partition, and any other topic of the same name, begins at 0.
+    pub offsets: BTreeMap<u32, Offset>,
 }
 
-impl RetiredCopy {
+impl Baseline {
     pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        encode_offsets(&self.ends, out.text(&self.source))
+        encode_offsets(&self.offsets, out.text(&self.source))
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { source: reader.parsed()?, ends: decode_offsets(reader)? })
+        Ok(Self { source: reader.parsed()?, offsets: decode_offsets(reader)? })
     }
 }
 
@@ -173,8 +173,8 @@ pub struct MirrorStatus {
     pub losses: BTreeMap<StreamName, Loss>,
     /// The topics whose backup has begun on this source. A reset doesn't change them.
     pub covered_topics: TopicPatterns,
-    /// The promoted copies, and the deleted ones until a sync point covers their replacements.
-    pub retired: BTreeMap<StreamName, RetiredCopy>,
+    /// A topic has one until a sync point covers its next copy. Without one, it begins at offset 0.
+    pub baselines: BTreeMap<StreamName, Baseline>,
     /// The topics that are no longer mirrored.
     pub promoted: BTreeSet<StreamName>,
     /// The whole mirror was promoted.
@@ -248,7 +248,7 @@ impl MirrorStatus {
             out.text(name.as_str()).u64(loss.offsets).u64(loss.stream.get()).u64(loss.end.get())
         });
         self.covered_topics.encode(out);
-        out.list(&self.retired, |out, (topic, copy)| copy.encode(out.text(topic.as_str())));
+        out.list(&self.baselines, |out, (topic, baseline)| baseline.encode(out.text(topic.as_str())));
         out.list(&self.promoted, |out, topic| out.text(topic.as_str())).bool(self.has_ended)
     }
 
@@ -277,7 +277,7 @@ impl MirrorStatus {
                 ))
             })?,
             covered_topics: TopicPatterns::decode(reader)?,
-            retired: reader.sorted(|reader| Ok((reader.parsed()?, RetiredCopy::decode(reader)?)))?,
+            baselines: reader.sorted(|reader| Ok((reader.parsed()?, Baseline::decode(reader)?)))?,
             promoted: reader.set(Reader::parsed)?,
             has_ended: reader.bool()?,
         })
