@@ -217,3 +217,11 @@ def test_loss_during_the_prompt_stays_pending(kafka, node, mirror, topic, copied
         screen.write(b"y\n")
         assert process.wait(DEADLINE_SECONDS) == 0
     assert "loss" in mirror.pending()
+
+
+def test_empty_replacement_is_not_taken_for_the_backup(kafka, mirror, topic, copied):
+    delete(kafka, topic)
+    kafka.client.create(topic)
+    accept(mirror, topic, "recreated")
+    mirror.once()
+    fails("is empty", mirror.ctl, "restore", topic)

@@ -104,7 +104,7 @@ pub(super) async fn prepare(
     };
     let mut planner = Planner { restore, config, options };
     planner.check_mirror().await?;
-    planner.check_records().await?;
+    planner.check_records(id).await?;
     match id {
         Some(_) => planner.use_existing_topic().await?,
         None => planner.use_new_topic().await?,
@@ -257,10 +257,20 @@ impl Planner<'_> {
         self.require_force(what, "choose another time with --as-of, or add --force")
     }
 
-    /// A restore without records is usually a mistake.
-    async fn check_records(&mut self) -> Result {
+    /// A restore without records is usually a mistake. `target` is the id of Kafka's topic, if that exists.
+    async fn check_records(&mut self, target: Option<Uuid>) -> Result {
         let Restore { client, copy, plan, .. } = &mut self.restore;
         if plan.offsets == 0 {
+            // The operator may have accepted the empty topic that a failed restore has left.
+            let source = settings::source_id(&copy.topic.config);
+            if self.options.as_of.is_none() && target == Some(source) {
+                let what =
+                    format!("the copy of {} is empty, and is that of Kafka's present topic", plan.source);
+                return self.require_force(
+                    what,
+                    "find its records with `duramenctl stream history` and --as-of, or add --force",
+                );
+            }
             plan.warnings
                 .push("the topic is empty at that time; an earlier --as-of may find its records".to_owned());
             return Ok(());
