@@ -228,6 +228,7 @@ def test_revert_on_a_duramen_source_freezes_the_copy(tmp_path, node, client, top
 
 def test_count_of_a_copy_is_marked_as_an_upper_bound(node, topic, copied):
     assert node.ctl_json("stream", "describe", topic)[-1]["records_is_upper_bound"]
+    assert "may have gaps" in node.ctl("stream", "restore", topic, "--as", f"new-{topic}", "--as-of", now(), "--dry-run")
 
 
 def test_share_group_is_reported(tmp_path, node, topic, group):

@@ -109,6 +109,9 @@ impl Effects<'_> {
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }
+        if spec.topic.as_ref().is_some_and(|restored| restored.topic.config.mirror_source().is_some()) {
+            warnings.push("The records were mirrored from Kafka, so the offsets may have gaps, and the counts include them.".to_owned());
+        }
         if self.any(|plan| plan.keeps_later_trim) {
             warnings.push("Records that were trimmed since that time stay trimmed. To bring them back, untrim the stream as of \
                  the same time after the revert.".to_owned());
