@@ -127,6 +127,16 @@ class Deployment(ExitStack):
             is_repeated = True
             time.sleep(0.5)
 
+    def maintain(self, option):
+        """Returns the report of a maintenance run. Of two that overlap, one stops, so this is repeated if a node has started its own."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while True:
+            try:
+                return self.tool("duramen-archiver", "expire", f"--window={WINDOW_DAYS}d", option, "--delete", "--yes")[-1]
+            except ToolError as error:
+                if "another expiry run" not in str(error) or time.monotonic() > deadline:
+                    raise
+
     def start(self, nodes):
         self.note(f"start {nodes}")
         seeds = ",".join(f"{node.host}:7701" for node in self.nodes[:3])

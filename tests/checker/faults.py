@@ -127,7 +127,7 @@ def pass_days(sequence):
     with sequence.load():
         for _ in range(runs):
             sequence.clock.advance(2, at_once=sequence.random.random() < 0.15)
-            [report] = sequence.deployment.tool("duramen-archiver", "expire", f"--window={WINDOW_DAYS}d", "--erase", "--delete", "--yes")
+            report = sequence.deployment.maintain("--erase")
             sequence.counts["days"] += 2
             sequence.counts["deleted objects"] += report["deleted"]["segments"] + report["merging"]["swept"]["objects"]
             sequence.counts["thinned batches"] += report["merging"]["dropped_batches"]

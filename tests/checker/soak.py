@@ -105,7 +105,7 @@ class Soak:
         self.check_groups(writes)
         with self.workload.running(PARTITIONS, writes := []):
             self.clock.advance(DAYS_PER_ROUND)
-            self.deployment.tool("duramen-archiver", "expire", f"--window={WINDOW_DAYS}d", "--merge", "--delete", "--yes")
+            self.deployment.maintain("--merge")
         self.check_groups(writes)
 
     def use_short_lived_topic(self, name):
