@@ -123,7 +123,8 @@ def restart_clients(sequence, _):
 
 def pass_days(sequence):
     """A run counts at most two days. Erasure makes it rewrite every segment that has an expired record."""
-    runs = sequence.random.choice([1, 2, 2, 5])
+    # Nothing is deleted until the window and a further week have passed.
+    runs = sequence.random.choice([1, 2, 5, 8])
     with sequence.load():
         for _ in range(runs):
             sequence.clock.advance(2, at_once=sequence.random.random() < 0.15)
