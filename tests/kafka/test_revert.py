@@ -12,7 +12,7 @@ from cluster import Cluster
 from compacted import EAGER, read, wait_for_pass, write
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, new_producer
-from node import CLIENT_PORT, Node
+from node import BINARIES, CLIENT_PORT, Node
 from placed import PlacedCluster
 from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, wait_for, wait_until_equal
 from python_client import PythonConsumer
@@ -318,6 +318,8 @@ def test_keep_new_reports_the_tail_after_a_gap_in_the_new_stream(node, client, t
 
 
 def test_pieces_are_read_remotely_and_after_a_cluster_restore(tmp_path, topic, monkeypatch):
+    if b"FAILPOINTS" not in (BINARIES / "duramen").read_bytes():
+        pytest.skip("it needs failpoints, which only the build for tests has")
     monkeypatch.setitem(ENVIRONMENT, "FAILPOINTS", "shards.remote=return;transactions.small=return")
     with Cluster(tmp_path, {}) as cluster, RawClient(cluster.kafka) as client:
         node = cluster.nodes[0]
