@@ -145,7 +145,9 @@ class Deployment(ExitStack):
             settings = {f"listen.{name}": f"{node.host}:{port}" for name, port in ports.items()}
             settings |= SETTINGS | {"cluster.join": seeds, "node.data": node.data, "node.zone": node.zone, "archive.branch": self.branch}
             options = [f"--set={name}={value}" for name, value in settings.items()]
-            node.process = start(node.log, *node.machine.prefix, *self.command("duramen", "serve", *options))
+            # The manual requires this variable wherever a node runs without the systemd unit.
+            command = ["env", "MALLOC_ARENA_MAX=2", *self.command("duramen", "serve", *options)]
+            node.process = start(node.log, *node.machine.prefix, *command)
 
     def kill(self, nodes):
         self.note(f"kill {nodes}")
