@@ -10,7 +10,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use duramen_types::{Index, Offset, ShardId, StreamId};
 use duramen_wal::{Disk, durable};
 use foyer_memory::{Cache, CacheBuilder};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use self::chunk::{Chunk, StreamItem};
 use self::file::{Directory, PageError, PageKind};
@@ -37,7 +37,7 @@ const ROWS_PER_LOOKUP: usize = 512;
 pub type PageCache = Cache<PageKey, Page>;
 
 /// Identifies a page: its file, by shard and first entry, and its position in that file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PageKey {
     shard: ShardId,
     first: Index,
@@ -61,6 +61,37 @@ pub fn page_cache(bytes: usize) -> PageCache {
         Page::Streams(streams) => size_of_val(&**streams),
     };
     CacheBuilder::new(bytes).with_shards(4).with_weighter(weight).build()
+}
+
+/// One file's pages in the shared cache. They are removed when this is dropped, because the pages of deleted files would otherwise fill
+/// the cache, however small the WAL is.
+#[derive(Debug)]
+struct CachedPages {
+    cache: PageCache,
+    keys: Mutex<BTreeSet<PageKey>>,
+}
+
+impl CachedPages {
+    fn new(cache: &PageCache) -> Self {
+        Self { cache: cache.clone(), keys: Mutex::default() }
+    }
+
+    fn get(&self, key: &PageKey) -> Option<Page> {
+        self.cache.get(key).map(|hit| hit.value().clone())
+    }
+
+    fn insert(&self, key: PageKey, page: Page) {
+        self.keys.lock().insert(key);
+        self.cache.insert(key, page);
+    }
+}
+
+impl Drop for CachedPages {
+    fn drop(&mut self) {
+        for key in self.keys.get_mut().iter() {
+            self.cache.remove(key);
+        }
+    }
 }
 
 /// A failed operation on an index file.
@@ -89,6 +120,7 @@ struct SealedChunk {
     end: Index,
     path: PathBuf,
     memory: RwLock<Option<Arc<Chunk>>>,
+    pages: CachedPages,
 }
 
 impl SealedChunk {
@@ -151,6 +183,7 @@ impl HotIndex {
                     end: file_end,
                     path,
                     memory: RwLock::new(None),
+                    pages: CachedPages::new(&cache),
                 }));
             } else {
                 disk.remove(&path).map_err(|e| io(&path, e))?;
@@ -195,7 +228,8 @@ impl HotIndex {
         let name = format!("{:04}-{:020}-{:020}.index", self.shard.get(), first.get(), end.get());
         let path = self.directory.join(name);
         let memory = RwLock::new(Some(Arc::new(sealed)));
-        Arc::make_mut(&mut inner.sealed).push_back(Arc::new(SealedChunk { first, end, path, memory }));
+        let pages = CachedPages::new(&self.cache);
+        Arc::make_mut(&mut inner.sealed).push_back(Arc::new(SealedChunk { first, end, path, memory, pages }));
     }
 
     /// Writes every sealed chunk to its file. Blocking. On return the files survive a power cut, so a checkpoint that skips their entries
@@ -370,8 +404,8 @@ impl HotIndex {
 
     fn page(&self, part: &SealedChunk, page: Option<(PageKind, u32)>) -> Result<Page, Error> {
         let key = PageKey { shard: self.shard, first: part.first, page };
-        if let Some(hit) = self.cache.get(&key) {
-            return Ok(hit.value().clone());
+        if let Some(hit) = part.pages.get(&key) {
+            return Ok(hit);
         }
         // The directory is needed to locate a page. It is read once and then cached.
         let directory = match page {
@@ -394,7 +428,7 @@ impl HotIndex {
             PageError::Io(source) => Error::Io { path: part.path.clone(), source },
             PageError::Damaged(source) => Error::Damaged { path: part.path.clone(), source },
         })?;
-        self.cache.insert(key, loaded.clone());
+        part.pages.insert(key, loaded.clone());
         Ok(loaded)
     }
 }

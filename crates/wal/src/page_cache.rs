@@ -46,6 +46,17 @@ impl PageCache {
             }
         }
     }
+
+    /// Drops the pages of a segment that has left the WAL.
+    pub(crate) fn remove_segment(&mut self, sequence: u64) {
+        let removed = self.pages.extract_if(|(segment, _), _| *segment == sequence);
+        self.bytes -= removed.map(|(_, (page, _))| size(&page)).sum::<u64>();
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
 }
 
 fn size(page: &[Row]) -> u64 {

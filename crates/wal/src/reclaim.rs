@@ -114,6 +114,7 @@ impl Writer {
             state.next_spare += 1;
             (removed, is_unpinned && fit && is_needed, state.next_spare)
         };
+        shared.pages.lock().remove_segment(sequence);
         add(&shared.counters.reclaimed, 1);
         let path = segment::spare_path(&shared.dir, number);
         let renamed = if recycle {

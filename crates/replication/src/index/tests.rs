@@ -300,6 +300,28 @@ fn lookup_reads_few_pages_and_restart_reads_none() {
 }
 
 #[test]
+fn pages_of_removed_files_leave_the_cache() {
+    let index = ObservedDisk::new().index(0);
+    let mut model = Model::default();
+    let stream = model.create();
+    let mut add_cached_file = || {
+        let offset = model.ends[&stream].next.get();
+        model.append(&index, stream, 0);
+        model.seal(&index);
+        index.write_sealed().unwrap();
+        locate(&index, stream, offset, None).unwrap();
+        (Index::new(model.end), index.cache.usage())
+    };
+    let (first_end, one_file) = add_cached_file();
+    let (second_end, two_files) = add_cached_file();
+    assert!(0 < one_file && one_file < two_files);
+    index.purge(first_end).unwrap();
+    assert_eq!(index.cache.usage(), two_files - one_file);
+    index.begin_at(second_end).unwrap();
+    assert_eq!(index.cache.usage(), 0);
+}
+
+#[test]
 fn lookup_at_the_tail_reads_no_file() {
     let disk = ObservedDisk::new();
     let index = disk.index(0);

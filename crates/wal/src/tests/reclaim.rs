@@ -39,6 +39,19 @@ fn purged_segments_are_recycled_and_stale_frames_ignored() {
 }
 
 #[test]
+fn pages_of_reclaimed_segments_leave_the_cache() {
+    let wal = fresh(&SimDisk::new(1));
+    for index in 0..100 {
+        write(&wal, vec![entry(1, index, 1, 2000)]).unwrap();
+    }
+    all(&wal, 1);
+    assert!(wal.shared().pages.lock().bytes() > 0);
+    write(&wal, purge(1, 99)).unwrap();
+    drive(&wal);
+    assert_eq!(wal.shared().pages.lock().bytes(), 0);
+}
+
+#[test]
 fn idle_shards_entries_are_copied_forward() {
     let disk = SimDisk::new(1);
     let options = || WalOptions { copy_forward_bytes: 4096, ..options() };
