@@ -142,6 +142,20 @@ def test_deletions_are_undone_from_the_last_to_the_first(node, client, topic, gr
     assert client.committed(group) == dict.fromkeys(range(4), (0, ""))
 
 
+def test_rollback_to_the_new_topic_warns_of_the_undeleted_records(node, client, topic):
+    client.create(topic)
+    client.produce(topic, batch(["old"] * 5))
+    client.delete(topic)
+    client.create(topic)
+    client.produce(topic, batch(["new"] * 3))
+    node.ctl("restore-point", "create", topic)
+    node.ctl("stream", "restore", topic, "--keep-new")
+    [plan] = node.ctl_json("stream", "restore", topic, "--restore-point", topic, "--replace", "--yes")
+    assert (plan["records"], plan["discarded_records"]) == (3, 8)
+    assert any("--keep-new" in warning for warning in plan["warnings"])
+    assert client.values(topic) == ["new"] * 3
+
+
 def test_first_commits_during_the_copy_are_not_lost(node, client, topic, group):
     client.create(topic, 2)
     for _ in range(8):

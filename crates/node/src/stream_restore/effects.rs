@@ -93,14 +93,7 @@ impl Effects<'_> {
             && !spec.continues_live
             && self.any(|plan| !plan.replaced_offsets().is_empty())
         {
-            let (cause, remedy) = match deletion_after(events, spec.as_of) {
-                Some(_) => ("recreated", "undelete it with --keep-new instead, or copy it"),
-                None => ("rolled back", "copy it"),
-            };
-            warnings.push(format!(
-                "The stream was {cause} after that time, so the records that it has received since are discarded. To keep them, \
-                 {remedy} to another name first."
-));
+            warnings.push(describe_other_version(events, spec.as_of));
         }
         if self.any(|plan| plan.spec.extension.first_undecided.is_some()) {
             warnings.push("Transactions that were undecided at that time count as aborted here. If one has committed since, the topics that \
@@ -297,6 +290,25 @@ impl Effects<'_> {
             warnings.push(format!("The restore sets a new fencing token for {streams}, which the status of the finished restore shows."));
         }
     }
+}
+
+/// The warning for a rollback to `time`, if the live stream doesn't continue the version of that time.
+fn describe_other_version(events: &[Event], time: HybridTime) -> String {
+    let mut later_restores = events.iter().filter(|event| event.time > time).filter_map(Event::restored);
+    let (cause, remedy) = if deletion_after(events, time).is_some() {
+        ("recreated", "undelete it with --keep-new instead, or copy it")
+    } else if later_restores.any(|job| job.spec.extension.keep_new.is_some()) {
+        return "The stream was undeleted with --keep-new after that time, so the undeleted records are discarded too. The count \
+                includes all kept records, although those from before that time return at their former offsets. To keep every \
+                record, copy the stream to another name first."
+            .to_owned();
+    } else {
+        ("rolled back", "copy it")
+    };
+    format!(
+        "The stream was {cause} after that time, so the records that it has received since are discarded. To keep them, \
+         {remedy} to another name first."
+    )
 }
 
 /// The first deletion after `time`. The events are those of one name, newest first.
