@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use duramen_client::{Credentials, ErrorCode, is_on_this_machine};
+use duramen_text::shell::quoted;
 use duramen_types::TenantName;
 use duramen_types::access::redacted;
 
@@ -219,15 +220,6 @@ fn repeated_flags(cli: &Cli) -> String {
         ("--tenant", flags.tenant.map(ToString::to_string)),
     ];
     values.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(&value?)))).collect()
-}
-
-/// Quotes an argument for a shell, if necessary.
-pub fn quoted(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c)) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use duramen_client::{
     Client, ErrorCode, GroupDescription, GroupFilter, GroupInfo, GroupReset, MemberInfo, ResetOptions, when,
 };
+use duramen_text::shell::quoted;
 use duramen_types::{CursorName, HybridTime, counted};
 use serde_json::json;
 
 use crate::catalog::{PAGE_SIZE, all_pages};
 use crate::cli::{GroupCommand, ResetArgs};
 use crate::confirm::confirm;
-use crate::connection::{Connection, quoted};
+use crate::connection::Connection;
 use crate::error::{CommandError, OLD_NODE_ADVICE};
 use crate::output::{self, visible};
 

@@ -4,18 +4,15 @@ use std::time::Duration;
 
 use duramen_client::{Client, ErrorCode, FoundRecord, SearchOptions, SearchPage, when};
 use duramen_types::{StreamName, counted};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
 use crate::catalog::{as_of_just_before, suggested};
 use crate::cli::{ReadFormat, SearchArgs};
 use crate::connection::Connection;
 use crate::error::{CommandError, OLD_NODE_ADVICE};
+use crate::progress::Progress;
 use crate::read::{SLOW_READ_REASONS, choose_format, print_found};
 use crate::wait::{AwaitedResponse, ResponseWaiter};
-
-/// How often the progress is printed if standard error is not a terminal.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Requests one page.
 pub async fn page(
@@ -110,15 +107,11 @@ impl Search<'_> {
         format: ReadFormat,
         waiter: &ResponseWaiter,
     ) -> Result<(), CommandError> {
-        let style = ProgressStyle::with_template("{wide_bar} {human_pos}/{human_len} records, ETA {eta}");
-        let bar = ProgressBar::new(0)
-            .with_style(style.expect("the template is valid"))
-            .with_finish(ProgressFinish::AndClear);
-        let mut next_line = REPORT_INTERVAL;
+        let progress = Progress::new("searched", "records", self.to.as_json);
         loop {
             self.options.limit = self.args.limit.and_then(|limit| u32::try_from(limit - self.matches).ok());
             let page = page(client, &self.args.topic, &self.options, waiter).await?;
-            bar.suspend(|| print_found(&page.records, format, true))?;
+            progress.suspend(|| print_found(&page.records, format, true))?;
             self.matches += page.records.len() as u64;
             self.first = self.first.take().or(page.records.into_iter().next());
             self.is_trimmed |= page.is_trimmed;
@@ -129,12 +122,7 @@ impl Search<'_> {
             if self.options.page.is_none() || Some(self.matches) == self.args.limit {
                 return Ok(());
             }
-            bar.set_length(self.total);
-            bar.set_position(self.searched);
-            if bar.is_hidden() && !self.to.as_json && bar.elapsed() >= next_line {
-                next_line = bar.elapsed() + REPORT_INTERVAL;
-                eprintln!("searched {} of {} records", self.searched, self.total);
-            }
+            progress.show(self.searched, self.total);
         }
     }
 

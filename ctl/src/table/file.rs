@@ -4,9 +4,10 @@ use std::path::Path;
 use std::{fmt, io};
 
 use duramen_table::{Error, Follower, Table};
+use duramen_text::shell::quoted;
 
 use super::progress::{self, Verbosity};
-use crate::connection::{Connection, quoted};
+use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::{CLIENT_TIMEOUT, connect, output};
 
