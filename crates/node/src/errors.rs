@@ -205,6 +205,23 @@ pub fn missing_at(stream: &StreamRef, time: HybridTime) -> Error {
     )
 }
 
+pub(crate) fn expired(time: HybridTime, earliest: HybridTime) -> Error {
+    let message = format!(
+        "{} has expired from the archive; the earliest available time is {}",
+        rfc3339(time),
+        rfc3339(earliest)
+    );
+    Error::new(Code::NotCovered, message).with_more(More { time: Some(earliest), ..More::default() })
+}
+
+pub(crate) fn require_topic_name(stream: &StreamRef) -> Result<()> {
+    if stream.name.is_system() {
+        let message = format!("stream {stream} is not a topic; use the name before the '~'");
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    Ok(())
+}
+
 pub fn restoring(stream: &StreamRef) -> Error {
     Error::new(
         Code::Unavailable,

@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::{Code, Error, More, Result};
+use duramen_api::{Code, Error, Result};
 use duramen_archive::{Branch, Floor, Kept, ObjectKey, RunSummary};
-use duramen_replication::time::rfc3339;
 use duramen_types::{HybridTime, Index, ShardId};
 use parking_lot::Mutex;
 
-use super::context::Context;
-use super::context::STORE_TIMEOUT;
+use super::context::{Context, STORE_TIMEOUT};
+use crate::errors::expired;
 
 /// A point-in-time read uses a horizon that is at most this old.
 const MAX_HORIZON_AGE: Duration = Duration::from_secs(600);
@@ -227,15 +226,7 @@ impl Horizon {
             Box::pin(self.refresh_for_read()).await;
         }
         match self.expiry() {
-            Some(Expiry { earliest, .. }) if time < earliest => {
-                let message = format!(
-                    "{} has expired from the archive; the earliest available time is {}",
-                    rfc3339(time),
-                    rfc3339(earliest)
-                );
-                Err(Error::new(Code::NotCovered, message)
-                    .with_more(More { time: Some(earliest), ..More::default() }))
-            }
+            Some(Expiry { earliest, .. }) if time < earliest => Err(expired(time, earliest)),
             _ => Ok(()),
         }
     }

@@ -7,13 +7,6 @@ use duramen_types::batch::{self, Batch, BatchBuilder, Codec, Limits, Options, Re
 
 /// The size before compression at which a batch takes no further record. Kafka consumers fetch 1 MiB from each partition by default.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
-/// The records were acknowledged, so today's limits don't apply to them.
-const NO_LIMITS: Limits = Limits {
-    max_batch_bytes: usize::MAX,
-    max_record_bytes: usize::MAX,
-    max_records: u32::MAX,
-    max_uncompressed_bytes: usize::MAX,
-};
 
 #[derive(Debug)]
 pub(super) struct ImageBuilder {
@@ -28,7 +21,7 @@ pub(super) struct ImageBuilder {
 
 impl ImageBuilder {
     pub(super) fn new(first: Offset, codec: Codec, batch_bytes: usize) -> Self {
-        Self { codec, batch_bytes, base: first, open: BatchBuilder::new(NO_LIMITS), finished: Vec::new() }
+        Self { codec, batch_bytes, base: first, open: BatchBuilder::new(Limits::NONE), finished: Vec::new() }
     }
 
     pub(super) fn push(&mut self, record: &RecordRef<'_>) -> Result<(), batch::Error> {
@@ -56,7 +49,7 @@ impl ImageBuilder {
 
     fn close(&mut self) -> Result<(), batch::Error> {
         if !self.open.is_empty() {
-            let full = std::mem::replace(&mut self.open, BatchBuilder::new(NO_LIMITS));
+            let full = std::mem::replace(&mut self.open, BatchBuilder::new(Limits::NONE));
             self.add(full.finish(Options { compression: self.codec, ..Options::default() })?);
         }
         Ok(())

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, try_join_all};
 use super::Node;
 use crate::catalog::{DescribePartition, PartitionInfo};
 use crate::cluster::{StateRef, TopicStates, select_stream, select_topic};
-use crate::errors::{missing_at, unknown_stream};
+use crate::errors::{missing_at, require_topic_name, unknown_stream};
 use crate::query::StreamQuery as _;
 use crate::query::topic::{DefinitionOf, TopicSummary};
 use crate::topics::lookup::Partition;
@@ -59,12 +59,7 @@ impl Node {
         as_of: Option<HybridTime>,
     ) -> BoxFuture<'a, Result<TopicDescription>> {
         Box::pin(async move {
-            if name.name.is_system() {
-                return Err(Error::new(
-                    Code::InvalidArgument,
-                    format!("stream {name} is not a topic; use the name before the '~'"),
-                ));
-            }
+            require_topic_name(name)?;
             let (state, first) = self.first_partition(name, as_of).await?;
             let partitions = first.topic.map_or(1, |topic| topic.partitions);
             let mut settings = BTreeMap::new();

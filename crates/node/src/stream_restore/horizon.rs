@@ -3,14 +3,14 @@
 //! Expiry writes its horizon, and then looks for new jobs in the archive. A job waits until it is archived, and then reads the horizon. So
 //! at least one side sees the other.
 
-use duramen_api::{Code, Error, More, Result, StreamRef};
+use duramen_api::{Code, Result, StreamRef};
 use duramen_archive::{Branch, Floor};
-use duramen_replication::time::rfc3339;
 use duramen_types::{HybridTime, RestoreSpec};
 
 use super::StreamRestores;
 use super::holds::bounded;
 use super::topic::wait_for_archive;
+use crate::errors::expired;
 
 /// Waits until the archive has everything that is committed in the shards of the job's topic.
 pub(super) async fn flush(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
@@ -39,11 +39,5 @@ pub(super) async fn check(restores: &StreamRestores, time: HybridTime) -> Result
 
 pub(super) fn check_retains(floor: Option<&Floor>, branch: &Branch, time: HybridTime) -> Result<()> {
     let earliest = floor.map(|floor| floor.kept(branch).map_or(floor.time, |kept| kept.time));
-    let Some(earliest) = earliest.filter(|earliest| time < *earliest) else { return Ok(()) };
-    let message = format!(
-        "{} has expired from the archive; the earliest available time is {}",
-        rfc3339(time),
-        rfc3339(earliest)
-    );
-    Err(Error::new(Code::NotCovered, message).with_more(More { time: Some(earliest), ..More::default() }))
+    earliest.filter(|earliest| time < *earliest).map_or(Ok(()), |earliest| Err(expired(time, earliest)))
 }

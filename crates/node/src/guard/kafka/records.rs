@@ -63,29 +63,14 @@ impl Client<'_> {
         limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
         let positions = positions.into_iter().map(|(partition, position)| (partition, (position, -1)));
-        self.fetch_checked(positions.collect(), limits).await
+        self.fetch_for_rack("", Isolation::ReadCommitted, &FetchSession::None, positions.collect(), limits)
+            .await
     }
 
+    /// Like [`Self::fetch`], for a consumer that may name its zone. A follower in that zone may serve it.
+    ///
     /// Each position comes with the leader epoch of the record before it, or -1. It is rejected if a restore has discarded that record.
-    pub async fn fetch_checked(
-        &self,
-        positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
-        limits: FetchLimits,
-    ) -> KafkaResult<Fetched> {
-        self.fetch_in_session(&FetchSession::None, positions, limits).await
-    }
-
-    /// Like [`Self::fetch_checked`]. The node may decline a new session. If a request that continues a session fails, the session has ended.
-    pub async fn fetch_in_session(
-        &self,
-        request: &FetchSession<'_>,
-        positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
-        limits: FetchLimits,
-    ) -> KafkaResult<Fetched> {
-        self.fetch_for_rack("", Isolation::ReadCommitted, request, positions, limits).await
-    }
-
-    /// Like [`Self::fetch_in_session`], for a consumer that names its zone. A follower in that zone may serve it.
+    /// The node may decline a new session. If a request that continues a session fails, the session has ended.
     pub async fn fetch_for_rack(
         &self,
         rack: &str,

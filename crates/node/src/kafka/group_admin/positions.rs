@@ -7,6 +7,7 @@ use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_types::kafka::{CommittedOffset, GroupId};
 use duramen_types::{HybridTime, Offset, StreamName};
 
+use crate::errors::require_topic_name;
 use crate::kafka::offsets::{read_cursor, topic_of};
 use crate::query::stream::RestoreStart;
 use crate::topics::lookup::{Directory, Located, Lookup, Partition};
@@ -44,12 +45,7 @@ impl<'a> Positions<'a> {
     }
 
     pub(super) fn require_topic(&self, topic: &StreamRef) -> Result<()> {
-        if topic.name.is_system() {
-            return Err(Error::new(
-                Code::InvalidArgument,
-                format!("stream {topic} is not a topic; use the name before the '~'"),
-            ));
-        }
+        require_topic_name(topic)?;
         Ok(self.0.local_topic(topic).map(drop)?)
     }
 
