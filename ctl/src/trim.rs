@@ -203,7 +203,7 @@ async fn trim(
     }
     let count = trimmed.map(|offsets| count_records(gaps, 0, offsets));
     let records = count.map_or_else(|| "the records".to_owned(), |count| counted(count, "record"));
-    let restored = stream.as_partition().map_or_else(|| stream.clone(), |(topic, _)| topic);
+    let restored = stream.topic();
     let limit = count.map(|count| format!(" --limit {count}")).unwrap_or_default();
     output::line(&format!(
         "trimmed stream {stream}: deleted {records} before offset {first}\n\

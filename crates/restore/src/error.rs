@@ -1,12 +1,13 @@
 //! The crate's error type. Each message says what was requested, where it failed and what to do.
 
+use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use duramen_archive::{HistoryError, SegmentError};
 use duramen_text::when;
-use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
+use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId, listed};
 use duramen_wal::datadir;
 
 /// The result type of this crate.
@@ -269,16 +270,9 @@ impl From<HistoryError> for Error {
 }
 
 /// Joins the first few items of a list, and states how many were omitted.
-fn join_truncated<T: ToString>(items: &[T]) -> String {
+fn join_truncated<T: Display>(items: &[T]) -> String {
     const MAX_LISTED_ITEMS: usize = 10;
-    if items.is_empty() {
-        return "none".to_owned();
-    }
-    let shown = items.iter().take(MAX_LISTED_ITEMS).map(T::to_string).collect::<Vec<_>>().join(", ");
-    match items.len().saturating_sub(MAX_LISTED_ITEMS) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    listed(items, MAX_LISTED_ITEMS).unwrap_or_else(|| "none".to_owned())
 }
 
 /// Suggests an alternative to a target that can't be restored.

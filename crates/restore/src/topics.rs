@@ -4,7 +4,7 @@ use duramen_archive::BranchView;
 use duramen_state::{Disagreement, DisagreementKind, ShardState, find_disagreements, find_unlisted_offsets};
 use duramen_text::when;
 use duramen_types::kafka::GroupId;
-use duramen_types::{FeatureLevel, ShardId, StreamName, TenantName, counted};
+use duramen_types::{FeatureLevel, ShardId, StreamName, TenantName, counted, listed};
 use serde::Serialize;
 
 use crate::{Plan, Result, plan};
@@ -95,10 +95,6 @@ fn describe(found: Disagreement) -> TopicDisagreement {
 }
 
 fn name_partitions(partitions: &[u32]) -> String {
-    let listed: Vec<_> = partitions.iter().take(MAX_LISTED_PARTITIONS).map(u32::to_string).collect();
-    match partitions.len() {
-        1 => format!("partition {}", listed[0]),
-        ..=MAX_LISTED_PARTITIONS => format!("partitions {}", listed.join(", ")),
-        count => format!("partitions {} and {} more", listed.join(", "), count - listed.len()),
-    }
+    let noun = if partitions.len() == 1 { "partition" } else { "partitions" };
+    format!("{noun} {}", listed(partitions, MAX_LISTED_PARTITIONS).unwrap_or_default())
 }

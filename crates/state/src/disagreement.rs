@@ -170,7 +170,7 @@ fn check_expected(
         return Some((DisagreementKind::DeletedAlone(deletion.time), deletion.tail.since(deletion.first)));
     }
     // A restore can't be missing in a partition that was added after it.
-    let index = name.as_partition().map_or(0, |(_, index)| index);
+    let index = name.partition_index();
     let has_covered = |job: &&Restore| {
         let count = job.spec.topic.as_ref().map_or(1, |restored| restored.topic.config.partitions);
         index < count || found.is_some()

@@ -54,7 +54,7 @@ impl Source {
 
     fn partition(&self, info: StreamInfo) -> Partition {
         let name = StreamName::parse(&info.name).unwrap_or_else(|_| self.stream.clone());
-        let number = name.as_partition().map_or(0, |(_, number)| number);
+        let number = name.partition_index();
         Partition { name, as_of: self.as_of, position: Position::at_start(number, &info), info }
     }
 

@@ -46,7 +46,7 @@ pub use op::{
     Acknowledgement, Compression, ControlOp, RescuePolicy, RetentionPolicy, StreamConfig, TimestampPolicy,
     WindowOp, WindowScope,
 };
-pub use plural::counted;
+pub use plural::{counted, listed};
 pub use restore::{
     Gaps, KeepNew, Partitioner, Piece, RestoreExtension, RestoreMode, RestoreOp, RestoreSpec, RestoreState,
     Revert, StreamEventKind,

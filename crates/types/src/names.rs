@@ -263,6 +263,11 @@ impl StreamName {
         self.as_partition().map_or_else(|| self.clone(), |(topic, _)| topic)
     }
 
+    /// The number of a partition. It is 0 for any other name.
+    pub fn partition_index(&self) -> u32 {
+        split_partition(self.as_str()).map_or(0, |(_, index)| index)
+    }
+
     /// The topic and the partition number, if this is `{topic}~{n}` with `n >= 1`.
     pub fn as_partition(&self) -> Option<(Self, u32)> {
         split_partition(self.as_str()).map(|(topic, index)| (Self(topic.into()), index))

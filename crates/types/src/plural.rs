@@ -1,4 +1,4 @@
-//! Formatting of counts with plural nouns.
+//! Formatting of counts and lists in messages.
 
 use std::fmt::Display;
 
@@ -15,9 +15,27 @@ pub fn counted(count: impl Display, singular: &str) -> String {
     }
 }
 
+/// Joins at most `limit` items, and counts the others: "a, b and 3 more". Returns `None` if it has shown none.
+pub fn listed<T: Display>(items: impl IntoIterator<Item = T>, limit: usize) -> Option<String> {
+    let mut items = items.into_iter();
+    let shown =
+        items.by_ref().take(limit).map(|item| item.to_string()).reduce(|all, next| all + ", " + &next)?;
+    Some(match items.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use super::counted;
+    use super::{counted, listed};
+
+    #[test]
+    fn list_counts_the_items_beyond_its_limit() {
+        assert_eq!(listed(0..0, 2), None);
+        assert_eq!(listed(0..2, 2).unwrap(), "0, 1");
+        assert_eq!(listed(0..5, 2).unwrap(), "0, 1 and 3 more");
+    }
 
     #[test]
     fn noun_is_plural_unless_count_is_one() {

@@ -26,7 +26,7 @@ pub(super) async fn print(
     options.limit = Some(0);
     options.decode = request.decode;
     options.compacted = request.view == ReadView::Compacted;
-    options.partition = (!request.all_partitions).then(|| topic.as_partition().map_or(0, |(_, index)| index));
+    options.partition = (!request.all_partitions).then(|| topic.partition_index());
     let described = search::page(client, topic, &options, waiter).await?;
     if let Some(note) = partition_note(client, request, waiter).await {
         eprintln!("{note}");

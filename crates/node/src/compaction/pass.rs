@@ -173,7 +173,7 @@ impl Passes {
             ),
             tombstone_horizon: stream.tombstone_horizon().min(whole_entries_end),
             dirty_start: stream.dirty_start(),
-            partition: stream.name.name.as_partition().map_or(0, |(_, index)| index),
+            partition: stream.name.name.partition_index(),
             partitions: stream.partitions,
             placement: stream.key_placement,
             savings: Savings::default(),

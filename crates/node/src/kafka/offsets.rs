@@ -291,11 +291,7 @@ impl GroupOffsets {
             Some(partitions) => partitions,
             None => {
                 let mut topics = stored_topics(view, group);
-                topics.extend(
-                    overlay
-                        .keys()
-                        .map(|name| name.as_partition().map_or_else(|| name.clone(), |(topic, _)| topic)),
-                );
+                topics.extend(overlay.keys().map(|name| name.topic()));
                 partitions_of(&mut lookup, &group.key.id, &topics).await?
             }
         };

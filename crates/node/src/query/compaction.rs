@@ -9,7 +9,7 @@ pub(crate) fn compaction_status(state: &ShardState, id: StreamId, stream: &Strea
     let compaction = state.compaction();
     let topic = state.kafka().topics.of(id, stream);
     let mut status = PartitionCompaction::default();
-    status.partition = stream.name.as_partition().map_or(0, |(_, index)| index);
+    status.partition = stream.name.partition_index();
     status.enabled = topic.config.has_compaction();
     status.running = status.enabled && compaction.pending(id).is_some();
     status.end = compaction.layout(id).gaps_end().get();

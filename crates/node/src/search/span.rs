@@ -155,7 +155,7 @@ fn last_replaced_time(found: &PartitionInfo) -> Option<HybridTime> {
 }
 
 pub(super) fn index_of(stream: &StreamInfo) -> u32 {
-    stream.stream.name.as_partition().map_or(0, |(_, index)| index)
+    stream.stream.name.partition_index()
 }
 
 /// No record of the partition has a later log time. An instant restore appends nothing, but gives its records a later time.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use duramen_api::{CursorChange, RestorePlan, TopicRestorePlan};
 use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event};
-use duramen_types::{CursorName, HybridTime, Offset, RestoreMode, StreamName, counted};
+use duramen_types::{CursorName, HybridTime, Offset, RestoreMode, StreamName, counted, listed};
 
 use super::plan::Plan;
 use super::topic::add_partition;
@@ -162,12 +162,12 @@ impl Effects<'_> {
                 counted(self.dropped, "displaced `local` record")
             ));
         }
-        if let Some(streams) = list(self.rescued.iter().map(ToString::to_string)) {
+        if let Some(streams) = listed(&self.rescued, MAX_NAMES) {
             warnings.push(format!(
                 "Records that were rescued after that time are not restored. They are in {streams}."
             ));
         }
-        if let Some(streams) = list(self.omitted_rescued.iter().map(ToString::to_string)) {
+        if let Some(streams) = listed(&self.omitted_rescued, MAX_NAMES) {
             warnings.push(format!(
                 "The rescued records in {streams} are not restored. Restore each such stream separately."
             ));
@@ -285,7 +285,7 @@ impl Effects<'_> {
                 && plan.live.as_ref().is_none_or(|live| live.fencing_token.is_none())
         };
         if let Some(streams) =
-            list(self.plans.iter().filter(gets_token).map(|plan| plan.spec.name.to_string()))
+            listed(self.plans.iter().filter(gets_token).map(|plan| &plan.spec.name), MAX_NAMES)
         {
             warnings.push(format!("The restore sets a new fencing token for {streams}, which the status of the finished restore shows."));
         }
@@ -345,14 +345,5 @@ fn cursor_changes(plan: &Plan) -> impl Iterator<Item = CursorChange> {
 }
 
 fn list_cursors(names: BTreeSet<&CursorName>) -> Option<String> {
-    list(names.into_iter().map(|name| format!("{:?}", name.as_str())))
-}
-
-/// Joins the first few names. Returns `None` if there are none.
-fn list(mut names: impl Iterator<Item = String>) -> Option<String> {
-    let shown = names.by_ref().take(MAX_NAMES).reduce(|all, next| format!("{all}, {next}"))?;
-    Some(match names.count() {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    })
+    listed(names.into_iter().map(|name| format!("{:?}", name.as_str())), MAX_NAMES)
 }

@@ -74,7 +74,7 @@ impl Writes {
             self.topics.insert(stream.name.topic());
             self.partitions.insert(TransactionPartition {
                 topic: stream.name.topic().into(),
-                partition: stream.name.as_partition().map_or(0, |(_, index)| index),
+                partition: stream.name.partition_index(),
                 first_offset: first.get(),
                 held_records: stream.next.since(first.max(stream.trimmed)),
             });

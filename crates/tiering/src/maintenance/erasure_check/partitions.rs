@@ -50,7 +50,7 @@ impl KeyedTopics {
                 offsets: readable.compaction().first_needed(id, later)..later.next.min(stream.next),
                 until: HybridTime::MAX,
             };
-            let index = stream.name.as_partition().map_or(0, |(_, index)| index);
+            let index = stream.name.partition_index();
             dirty.for_each(history, |record| keys.add(record, index, count)).await?;
         }
         Ok(())
