@@ -3,18 +3,15 @@
 use std::collections::BTreeMap;
 
 use duramen_types::kafka::TopicConfig;
+pub(crate) use duramen_types::kafka::settings::{
+    CLEANUP_POLICY, DELETE_RETENTION_MS, MAX_MESSAGE_BYTES, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE,
+    has_policy,
+};
+use duramen_types::kafka::settings::{MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS};
 use uuid::Uuid;
 
 pub(crate) type Settings = BTreeMap<String, String>;
 
-pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
-pub(crate) const RETENTION_MS: &str = "retention.ms";
-pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
-pub(crate) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
-pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-pub(crate) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
-const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
 pub(crate) const UNLIMITED_RETENTION: &str = "-1";
 /// The `retention.bytes` of a topic that a restore is writing. It removes nothing, and tells a mirror that the settings are temporary.
 pub(crate) const RESTORING_MARK: &str = "9000000000000000053";
@@ -54,10 +51,6 @@ pub(crate) fn source_id(topic: &TopicConfig) -> Uuid {
 /// It is `None` if there is no limit.
 pub(crate) fn limit(settings: &Settings, name: &str) -> Option<u64> {
     settings.get(name)?.parse().ok()
-}
-
-pub(crate) fn has_policy(settings: &Settings, policy: &str) -> bool {
-    settings.get(CLEANUP_POLICY).map_or("delete", String::as_str).split(',').any(|own| own.trim() == policy)
 }
 
 pub(crate) fn is_being_restored(settings: &Settings) -> bool {

@@ -6,6 +6,7 @@ mod consumer;
 mod group;
 pub mod layout;
 mod op;
+pub mod settings;
 mod topic;
 
 pub use consumer::{ConsumerMember, PartitionId, SubscribedTopic, Subscription};

@@ -4,10 +4,9 @@ use duramen_client::jsonl::TopicDefinition;
 use duramen_client::{Client, ConfigChange, Error, ErrorCode, NewTopic, TopicInfo};
 use duramen_types::StreamName;
 use duramen_types::kafka::TopicConfig;
+use duramen_types::kafka::settings::RETENTION_BYTES;
 
 use crate::error::CommandError;
-
-const RETENTION_BYTES: &str = "retention.bytes";
 
 /// Creates the topic unless it exists. An existing topic keeps its settings, and must have enough partitions.
 pub async fn ensure_topic(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use duramen_types::HybridTime;
 use duramen_types::compaction::Mark;
 use duramen_types::kafka::TopicConfig;
+use duramen_types::kafka::settings::{DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS};
 
 use crate::topics::settings::number;
 
@@ -85,12 +86,12 @@ impl SmallImages {
 impl Policy {
     pub(super) fn of(topic: &TopicConfig) -> Self {
         let duration = |name| Duration::from_millis(number(topic, name));
-        let max_lag = duration("max.compaction.lag.ms");
+        let max_lag = duration(MAX_COMPACTION_LAG_MS);
         let segment_age = duration("segment.ms");
         Self {
-            delete_retention: duration("delete.retention.ms"),
+            delete_retention: duration(DELETE_RETENTION_MS),
             min_age: MIN_RECORD_AGE.min(segment_age).min(max_lag),
-            min_lag: duration("min.compaction.lag.ms"),
+            min_lag: duration(MIN_COMPACTION_LAG_MS),
             max_lag,
             segment_age,
             min_dirty_bytes: MIN_DIRTY_BYTES.min(number(topic, "segment.bytes")),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_state::{Image, Selection, ShardState, Stream};
+use duramen_types::kafka::settings::DELETE_RETENTION_MS;
 use duramen_types::kafka::{CommittedOffset, GroupId, KafkaOp};
 use duramen_types::transaction::{Footprint, GroupOffsets, Step};
 use duramen_types::{ControlOp, CursorName, HybridTime, Offset, StreamId, StreamName, counted};
@@ -155,10 +156,8 @@ impl LinkedGroups<'_> {
                 }
                 let last_pass = present.compaction().image(id).map(Image::mark);
                 if let Some(pass) = last_pass.filter(|pass| pass.end > start && pass.finished > time) {
-                    let retention = settings::number(
-                        &present.kafka().topics.of(id, stream).config,
-                        "delete.retention.ms",
-                    );
+                    let retention =
+                        settings::number(&present.kafka().topics.of(id, stream).config, DELETE_RETENTION_MS);
                     if pass.finished.since(time) >= Duration::from_millis(retention) {
                         return Err(lost_input(
                             stream,

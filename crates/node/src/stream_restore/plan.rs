@@ -9,6 +9,7 @@ use duramen_api::{Code, Error, ReadBatch, RestoreRequest, Result, StreamRef, Str
 use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event, Layout, ShardState, Stream};
 use duramen_types::access::RESERVED_TENANT;
+use duramen_types::kafka::settings::CLEANUP_POLICY;
 use duramen_types::kafka::{Topic, TopicConfig, TopicRestore};
 use duramen_types::{
     CursorName, FeatureLevel, Gaps, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode,
@@ -460,7 +461,7 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
     topic.config.settings.remove(TopicConfig::MIRROR);
     if mode != RestoreMode::Revert && !past.config.allows_deletion() {
         // An untrim must not keep the policy that has caused the trim.
-        topic.config.settings.extend(past.config.settings.clone().remove_entry("cleanup.policy"));
+        topic.config.settings.extend(past.config.settings.clone().remove_entry(CLEANUP_POLICY));
     }
     if mode == RestoreMode::Copy && request.stream.name.is_system() {
         topic.config.partitions = 1;

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamConfigPatch, StreamInfo, StreamRef};
+use duramen_types::kafka::settings::RETENTION_BYTES;
 use duramen_types::kafka::{KafkaOp, MAX_PARTITIONS, Topic, TopicConfig, TopicId};
 use duramen_types::{ControlOp, HybridTime, Offset, StreamConfig};
 use uuid::Uuid;
@@ -12,7 +13,7 @@ use uuid::Uuid;
 use super::lookup::{Directory, Lookup, Partition};
 use super::past::View;
 use super::reconciler::{finish_deletion, reconcile};
-use super::settings::{RETENTION_BYTES, is_size_limit_a_minimum};
+use super::settings::is_size_limit_a_minimum;
 use super::{ErrorCode, KafkaResult, Setting, SettingChange, settings};
 use crate::access_control::Access;
 use crate::catalog::CONFIGURE_ATTEMPTS;

@@ -5,16 +5,14 @@ use std::str::FromStr;
 
 use duramen_api::StreamRef;
 use duramen_types::kafka::TopicConfig;
+use duramen_types::kafka::settings::{
+    CLEANUP_POLICY, MAX_MESSAGE_BYTES, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE,
+};
 use duramen_types::{FeatureLevel, StreamConfig, TimestampPolicy};
 
 use self::Rule::{Boolean, Choice, Choices, Int, List, Long, Ratio, Text};
 use super::{ErrorCode, KafkaResult};
 
-const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-const RETENTION_MS: &str = "retention.ms";
-pub(super) const RETENTION_BYTES: &str = "retention.bytes";
-const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const CLEANUP_POLICY: &str = "cleanup.policy";
 const CREATE_TIME: &str = "CreateTime";
 const LOG_APPEND_TIME: &str = "LogAppendTime";
 /// Every partition has a copy of the settings.

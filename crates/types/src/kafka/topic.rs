@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::settings::has_policy;
 use crate::{CursorName, DecodeError, HybridTime, Reader, StreamId, Writer};
 
 /// The maximum number of partitions in a topic.
@@ -60,7 +61,7 @@ impl TopicConfig {
 
     /// Whether `cleanup.policy` includes `compact`.
     pub fn is_compacted(&self) -> bool {
-        self.has_cleanup_policy("compact")
+        has_policy(&self.settings, "compact")
     }
 
     /// Whether this policy or an earlier one includes `compact`, so that its users may expect tombstones to have deleted their keys.
@@ -77,15 +78,7 @@ impl TopicConfig {
 
     /// Whether `cleanup.policy` includes `delete`. Otherwise retention must not trim the topic.
     pub fn allows_deletion(&self) -> bool {
-        self.has_cleanup_policy("delete")
-    }
-
-    fn has_cleanup_policy(&self, policy: &str) -> bool {
-        self.settings
-            .get("cleanup.policy")
-            .map_or("delete", String::as_str)
-            .split(',')
-            .any(|item| item.trim() == policy)
+        has_policy(&self.settings, "delete")
     }
 
     pub(crate) fn encode(&self, out: &mut Writer) {
