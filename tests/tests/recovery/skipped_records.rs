@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions};
 use duramen_tests::{NodeProcess, NodeSettings, Tool, agent, free_addresses};
+use duramen_types::Offset;
 use serde_json::{Value, json};
 
 const ORIGIN_HEADERS: [&str; 2] = ["duramen-stream-id", "duramen-stream-epoch"];
@@ -301,13 +303,36 @@ async fn client_may_commit_an_offset_that_it_has_not_read_after_a_restart() -> R
     let [address] = free_addresses()?;
     let mut node = settings(scratch.path(), "data").set("listen.clients", &address.to_string()).start()?;
     append(&node, "orders", 10)?;
-    let client = duramen_client::Client::connect(&node.client_url()).await?;
+    let client = Client::connect(&node.client_url()).await?;
     let stream = "orders".parse()?;
     client.reader(&stream, Default::default()).start().await?;
     node.kill_9()?;
     node.start_again()?;
     append(&node, "orders", 5)?;
-    client.commit_cursor(&stream, &"billing".parse()?, duramen_types::Offset::new(15)).await?;
+    client.commit_cursor(&stream, &"billing".parse()?, Offset::new(15)).await?;
     assert!(ctl(&node, "cursor list orders --json")?.contains(r#""offset":15"#));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_with_a_stored_epoch_notices_a_cluster_restore() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    ctl(&node, "restore-point create good")?;
+    append(&node, "orders", 5)?;
+    let stream = "orders".parse()?;
+    let mut reader = Client::connect(&node.client_url()).await?.reader(&stream, ReadOptions::default());
+    reader.start().await?;
+    let (id, epoch) = reader.stream_id().zip(reader.stream_epoch()).context("the node has responded")?;
+
+    let node = restore(scratch.path(), node, "good")?;
+    append(&node, "orders", 20)?;
+    let client = Client::connect(&node.client_url()).await?;
+    for (offset, error) in [(10, None), (11, Some(ErrorCode::UnknownStream))] {
+        let stored = ReadOptions { from: ReadFrom::Offset(Offset::new(offset)), ..ReadOptions::default() };
+        let mut resumed = client.reader(&stream, stored).resuming_in_epoch(id, epoch);
+        assert_eq!(resumed.next().await.err().map(|error| error.code()), error, "at offset {offset}");
+    }
     Ok(())
 }
