@@ -21,7 +21,7 @@ from confluent_kafka.admin import AclBinding, AdminClient
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from mirrored import Mirror
 from node import BINARIES, CLIENT_PORT
-from processes import DEADLINE_SECONDS, CommandError, run, wait_for, wait_until_equal
+from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, run, wait_for, wait_until_equal
 
 TLS_PORT, SASL_PORT = 18712, 18713
 LOGIN_MODULES = {
@@ -216,6 +216,26 @@ def test_msk_token_is_a_presigned_url(node, topic):
     for part in *scope.split("/"), f"AWS4-HMAC-SHA256\n{query['X-Amz-Date']}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}":
         key = hmac.digest(key, part.encode(), "sha256")
     assert (url.netloc, query["Action"], signature) == ("kafka.eu-west-1.amazonaws.com", "kafka-cluster:Connect", key.hex())
+
+
+def test_msk_credentials_come_through_the_proxy(node, topic, tmp_path, monkeypatch):
+    class Proxy(BaseHTTPRequestHandler):
+        def do_POST(self):
+            targets.append(self.path)
+            self.send_error(403)
+
+    targets, responses = [], [versions((17, 1), (36, 1)), bytes(6)]
+    (tmp_path / "token").write_text("token")
+    with serving(Proxy) as proxy, serving(scripted(responses, [])) as address:
+        # One server plays both parts, because only a request to a proxy has a whole URL.
+        variables = {"HTTP_PROXY": f"http://{proxy}", "AWS_ENDPOINT_URL_STS": f"http://{proxy}"}
+        variables |= {"AWS_WEB_IDENTITY_TOKEN_FILE": str(tmp_path / "token"), "AWS_ROLE_ARN": "arn:aws:iam::123456789012:role/mirror"}
+        monkeypatch.delitem(ENVIRONMENT, "AWS_ACCESS_KEY_ID")
+        for name, value in variables.items():
+            monkeypatch.setitem(ENVIRONMENT, name, value)
+        with pytest.raises(CommandError):
+            Mirror(node, address, topic, {"sasl": "msk-iam", "region": "eu-west-1"}).ctl("run")
+    assert set(targets) == {f"http://{proxy}/"}
 
 
 def test_mirror_needs_a_token_for_its_whole_tenant(secure_node, node, client, topic, tmp_path):
