@@ -1,14 +1,17 @@
-"""Steps that rebuild the cluster on a new branch, while the groups and the mirror keep running."""
+"""Steps that recover the whole cluster or some of its shards, while the groups and the mirror keep running."""
 
 import json
 import shutil
 from contextlib import suppress
+from itertools import permutations
+from time import sleep
 
-from deployment import SHARDS, ToolError
+from deployment import PATIENCE_SECONDS, SHARDS, ToolError
 from faults import one_zone
 from model import Write, copy_of
+from processes import wait_for
 from readers import timestamp
-from workload import AUDIT, COMPACTED, MIRRORED, new_record
+from workload import AUDIT, COMPACTED, MIRRORED, TOTALS, new_record
 
 
 def rebuild(sequence, command, *options):
@@ -80,7 +83,11 @@ def check_survivors(sequence, flushed, keeps_archived):
         topic = (write.records or write.commits)[0][0]
         return (topic == AUDIT and keeps_archived) or (topic != MIRRORED and write.acknowledged < flushed)
 
+    records = [record for write in sequence.writes for record in write.records]
     sequence.check_present(is_required, is_mirror_paused=True)
+    # This shows whether the disasters are severe enough to test anything.
+    lost = [offset not in sequence.topics[name].partitions[index].records for name, index, offset, _ in records]
+    sequence.counts["records lost in disasters"] += sum(lost)
     resume_mirror(sequence)
 
 
@@ -104,6 +111,42 @@ def salvage(sequence):
         shutil.rmtree(directory)
 
 
+def recover_shards(sequence):
+    """Two nodes are lost while a shard's third replica and its archive lag. Shard 0 keeps its majority."""
+    deployment = sequence.deployment
+    nodes = {node.number(): node for node in deployment.nodes}
+    metadata, *shards = ([replica["node"] for replica in shard["replicas"]] for shard in deployment.nodes[0].admin("/cluster")["shards"])
+    choices = [order for replicas in shards for order in permutations(replicas, 3) if 2 * len({*metadata} - {*order[:2]}) > len(metadata)]
+    *lost, lagging = sequence.random.choice(choices)
+    with sequence.load():
+        flushed = sequence.clock.now()
+        sequence.ctl("archive", "flush")
+    # This recovery may keep a part of a transaction, so none runs.
+    with sequence.load(without=[AUDIT, TOTALS]):
+        deployment.store.blocked = ["/shard-"]
+        deployment.kill([nodes[lagging]])
+        sequence.pause(2, 4)
+    deployment.destroy([nodes[number] for number in lost])
+    deployment.store.blocked = []
+    deployment.start([nodes[lagging]])
+    wait_for("the recovery", lambda: try_to_recover(sequence, lost), PATIENCE_SECONDS)
+    deployment.start([nodes[number] for number in lost])
+    deployment.settle()
+    sequence.workload.restart()
+    sequence.stale_tables |= COMPACTED
+    check_survivors(sequence, flushed, keeps_archived=True)
+
+
+def try_to_recover(sequence, lost):
+    """The command is rejected until the other nodes have noticed the loss."""
+    try:
+        return sequence.ctl("cluster", "recover", "--lost", ",".join(map(str, lost)), "--yes")
+    except ToolError as error:
+        if "still running" not in str(error):
+            raise
+        return sleep(1)
+
+
 def delete_old_branches(sequence):
     """Otherwise they would keep most segments from expiring."""
     for branch in sorted({point.branch for point in sequence.all_points} - {sequence.deployment.branch}):
@@ -117,4 +160,4 @@ def drill(sequence):
     sequence.deployment.tool("duramen-restore", "drill", "--latest", "--scratch", f"drill-{sequence.step}")
 
 
-STEPS = {point_in_time: 2, lose_all_disks: 2, salvage: 2, delete_old_branches: 2, drill: 1}
+STEPS = {point_in_time: 2, lose_all_disks: 2, salvage: 2, recover_shards: 2, delete_old_branches: 2, drill: 1}
