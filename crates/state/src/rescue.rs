@@ -12,6 +12,7 @@
 //!   retention and compression, except limits that its cleanup policy suspends. [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD)
 //!   doesn't prevent its creation, because a limit must never lose acknowledged data. There is at most one such stream for each stream
 //!   ever created.
+//! - From feature level 3, a later rescue raises the retention of `~rescued` to the origin's, which may have grown since.
 //! - Conditions are not checked and producer state is not changed, because the producers have since moved on or given up.
 
 use duramen_types::{
@@ -117,6 +118,7 @@ impl ShardState {
             return origin.id;
         }
         if let Some(existing) = self.stream_id(&origin.tenant, &name) {
+            self.raise_retention(time, existing, origin.config.retention);
             return existing;
         }
         let config = StreamConfig {
@@ -129,6 +131,19 @@ impl ShardState {
         self.insert_stream(target, created);
         self.record(time, target, Change::Created(config));
         target
+    }
+
+    fn raise_retention(&mut self, time: HybridTime, id: StreamId, retention: RetentionPolicy) {
+        let Some(stream) = self.streams.get_mut(&id).filter(|_| self.level >= FeatureLevel::TOPIC_RECOVERY)
+        else {
+            return;
+        };
+        let raised = stream.config.retention.looser(retention);
+        if raised != stream.config.retention {
+            stream.config.retention = raised;
+            let config = stream.config.clone();
+            self.record(time, id, Change::Configured(config));
+        }
     }
 
     pub(crate) fn forget_rescues(&mut self, stream: StreamId) {

@@ -71,6 +71,15 @@ pub struct RetentionPolicy {
     pub bytes: Option<u64>,
 }
 
+impl RetentionPolicy {
+    /// The policy that keeps everything that either one keeps.
+    #[must_use]
+    pub fn looser(self, other: Self) -> Self {
+        let max = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+        Self { age_seconds: max(self.age_seconds, other.age_seconds), bytes: max(self.bytes, other.bytes) }
+    }
+}
+
 /// A stream's settings. `None` selects the cluster's default.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct StreamConfig {

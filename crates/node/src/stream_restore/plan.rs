@@ -13,7 +13,7 @@ use duramen_types::kafka::settings::CLEANUP_POLICY;
 use duramen_types::kafka::{Topic, TopicConfig, TopicRestore};
 use duramen_types::{
     CursorName, FeatureLevel, Gaps, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode,
-    RestoreOp, RestoreSpec, RetentionPolicy, StreamConfig, StreamId, TenantName,
+    RestoreOp, RestoreSpec, StreamConfig, StreamId, TenantName,
 };
 
 use super::pieces::PieceFinder;
@@ -254,7 +254,8 @@ impl Plan {
                 0
             },
             config: StreamConfig {
-                retention: looser(past.config.retention, latest.config.retention),
+                // An untrim must neither repeat its trim nor cause another one.
+                retention: past.config.retention.looser(latest.config.retention),
                 ..latest.config.clone()
             },
             was_fenced: past.fencing_token.is_some(),
@@ -475,15 +476,6 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
     }
     let until_deletion = request.as_of.is_none() && mode != RestoreMode::Untrim;
     Ok(TopicRestore { topic, jobs, parent: None, until_deletion, decided: None, metadata: BTreeMap::new() })
-}
-
-/// The retention that keeps everything that either policy keeps. An untrim must neither repeat its trim nor cause another one.
-fn looser(one: RetentionPolicy, other: RetentionPolicy) -> RetentionPolicy {
-    let max = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
-    RetentionPolicy {
-        age_seconds: max(one.age_seconds, other.age_seconds),
-        bytes: max(one.bytes, other.bytes),
-    }
 }
 
 fn find<'a>(state: &'a ShardState, stream: &StreamRef) -> Option<(StreamId, &'a Stream)> {

@@ -1,6 +1,6 @@
 use duramen_types::{
-    Compression, ControlOp, CursorName, EntryBody, FencingToken, Offset, RescueOrigin, RescuePolicy,
-    RetentionPolicy, StreamConfig, StreamId, Term,
+    Compression, ControlOp, CursorName, EntryBody, FeatureLevel, FencingToken, Offset, RescueOrigin,
+    RescuePolicy, RetentionPolicy, StreamConfig, StreamId, Term,
 };
 
 use super::{Driver, at, header, produced, stream_name, tenant};
@@ -68,6 +68,25 @@ fn rescue_creates_a_separate_stream_by_default() {
     assert_eq!((found.created, found.last_append), (driver.state.time(), driver.state.time()));
     assert_eq!(rescue(&mut driver, stream, 1, 101, &[1]), [rescued(created, 5)], "the next one finds it");
     assert_eq!(driver.state.streams().len(), 2);
+}
+
+#[test]
+fn later_rescue_raises_an_outdated_retention() {
+    let limit = |age| RetentionPolicy { age_seconds: Some(age), bytes: None };
+    for (level, expected) in
+        [(FeatureLevel::STREAM_RESTORE, [10, 10, 10]), (FeatureLevel::TOPIC_RECOVERY, [10, 60, 60])]
+    {
+        let mut driver = Driver::new();
+        driver.control(ControlOp::SetLevel(level)).unwrap();
+        let stream = driver.create("a");
+        driver.term = Term::new(4);
+        let found = [(100, 10), (101, 60), (102, 5)].map(|(index, age)| {
+            configure(&mut driver, stream, StreamConfig { retention: limit(age), ..StreamConfig::default() });
+            rescue(&mut driver, stream, 1, index, &[1]);
+            named(&driver.state, "a~rescued").unwrap().1.config.retention
+        });
+        assert_eq!(found, expected.map(limit));
+    }
 }
 
 #[test]
