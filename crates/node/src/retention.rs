@@ -8,11 +8,11 @@
 
 mod trim_point;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_api::Result;
+use duramen_api::{Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
 use duramen_state::{Downtime, ShardState};
@@ -25,6 +25,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::local::LocalNode;
 use crate::read::Reads;
+use crate::topics::reconciler::is_outdated;
 
 /// How often the streams are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -176,13 +177,14 @@ impl Retention {
             *age = Age::new(Arc::clone(self.local.clock.wall()), end);
         }
         let now = age.now();
+        let mut unavailable = BTreeSet::new();
         for stream in limited {
             let cutoff = stream
                 .policy
                 .age_seconds
                 .zip(downtime.as_ref())
                 .map(|(age, downtime)| downtime.time_at_age(now, Duration::from_secs(age)));
-            if let Err(error) = self.retain_stream(shard, &stream, cutoff, found).await {
+            if let Err(error) = self.retain_stream(shard, &stream, cutoff, found, &mut unavailable).await {
                 tracing::warn!(
                     shard = %shard.id, stream = %stream.name, %error,
                     "failed to enforce the stream's retention; retrying"
@@ -197,11 +199,12 @@ impl Retention {
         stream: &LimitedStream,
         cutoff: Option<HybridTime>,
         found: &mut SearchPositions,
+        unavailable: &mut BTreeSet<ShardId>,
     ) -> Result<()> {
         let cutoff = cutoff.filter(|_| !self.cluster.has_wrong_clock());
         let known = found.entry(stream.id).or_default();
         let to = TrimSearch { reads: &self.reads, shard, stream, known }.run(cutoff).await?;
-        if to > stream.trimmed {
+        if to > stream.trimmed && self.has_same_limits(shard, stream, unavailable).await? {
             tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "trimming the stream to enforce its retention");
             let op = if shard.view.level() >= FeatureLevel::STREAM_RESTORE {
                 ControlOp::RetentionTrim { stream: stream.id, to }
@@ -212,6 +215,32 @@ impl Retention {
             warn_of_passed_cursors(shard, stream, to);
         }
         Ok(())
+    }
+
+    /// Whether no change has come since the snapshot of the stream, including one that has reached only other partitions.
+    ///
+    /// `unavailable` has the shards that have failed to respond in this check, so that it waits for each only once.
+    async fn has_same_limits(
+        &self,
+        shard: &Shard,
+        stream: &LimitedStream,
+        unavailable: &mut BTreeSet<ShardId>,
+    ) -> Result<bool> {
+        if let Some(version) = stream.version {
+            let topic = StreamRef { tenant: stream.name.tenant.clone(), name: stream.name.name.topic() };
+            let first = self.local.shards.id_of_stream(&topic);
+            if unavailable.contains(&first) {
+                return Ok(false);
+            }
+            let outdated = Box::pin(is_outdated(self.cluster.states(), &stream.name, version)).await;
+            if outdated.inspect_err(|_| _ = unavailable.insert(first))? {
+                return Ok(false);
+            }
+        }
+        let state = shard.local_state();
+        let version = state.kafka().topics.get(stream.id).map(|topic| topic.version);
+        Ok(version == stream.version
+            && state.stream(stream.id).is_some_and(|found| found.config.retention == stream.stored_policy))
     }
 }
 

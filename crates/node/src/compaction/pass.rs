@@ -23,6 +23,7 @@ use crate::bulk_appends::{BulkAppends, InFlight, RateLimit};
 use crate::errors::corrupt;
 use crate::read::{Reads, indexed_bytes_before};
 use crate::topics::lookup::Directory;
+use crate::topics::reconciler::is_outdated;
 
 /// The result of a scan.
 struct Plan {
@@ -136,6 +137,9 @@ impl Passes {
     async fn run(&mut self, stream: &Candidate, due: DuePass, small_images: &mut SmallImages) -> Result<()> {
         let DuePass { end, end_bytes, backlog, .. } = due;
         self.directory.cluster.check_appendable(&self.shard)?;
+        if is_outdated(self.directory.states(), &stream.name, stream.version).await? {
+            return Ok(());
+        }
         let has_window = match &self.directory.local.archive {
             Some(archive) => archive.cold.has_window().await?,
             None => false,

@@ -29,7 +29,11 @@ pub(super) struct SearchPosition {
 pub(super) struct LimitedStream {
     pub(super) id: StreamId,
     pub(super) name: StreamRef,
+    /// The limits to enforce now, and the configured ones.
     pub(super) policy: RetentionPolicy,
+    pub(super) stored_policy: RetentionPolicy,
+    /// The version of its topic. An ordinary stream has none.
+    pub(super) version: Option<HybridTime>,
     /// The size limit was set through Kafka, or the last batch is a copied gap, which must not displace the last records. Or the
     /// first batches are those of a restored image, and may be much larger than the limit.
     size_is_minimum: bool,
@@ -54,6 +58,8 @@ impl LimitedStream {
             id,
             name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
             policy: stream.config.retention,
+            stored_policy: stream.config.retention,
+            version: state.kafka().topics.get(id).map(|topic| topic.version),
             size_is_minimum: has_copied_gap
                 || has_restored_image
                 || is_size_limit_a_minimum(&state.kafka().topics.of(id, stream).config, &stream.config),

@@ -3,7 +3,9 @@
 //! The node that changes a topic reconciles it before it responds. The leader of the topic's shard repeats that in the background, in case
 //! that node has failed. Every operation carries the version that it was derived from, so any number of nodes may reconcile at once.
 
-use duramen_api::StreamRef;
+use std::collections::BTreeSet;
+
+use duramen_api::{Result, StreamRef};
 use duramen_state::{Selection, ShardState};
 use duramen_types::kafka::{KafkaOp, Topic};
 use duramen_types::{FeatureLevel, HybridTime, Offset, StreamConfig, StreamId};
@@ -11,7 +13,8 @@ use futures::future::{BoxFuture, join_all};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
-use crate::cluster::StateRef;
+use crate::cluster::{StateRef, States};
+use crate::query::stream::TopicOf;
 use crate::query::{ShardQuery, StreamQuery};
 
 /// The number of partitions that are changed at once, so that a large topic doesn't delay other writers for long.
@@ -143,16 +146,7 @@ pub(crate) fn reconcile<'a>(
             return Ok(false);
         };
         let partitions: Vec<_> = (1..target.partitions).map(|index| Partition::new(name, index)).collect();
-        let mut is_complete = true;
-        for some in partitions.chunks(CONCURRENCY) {
-            let changes: Vec<_> = some
-                .iter()
-                .map(|partition| reconcile_partition(directory, &first, &target, partition))
-                .collect();
-            for changed in join_all(changes).await {
-                is_complete &= changed?;
-            }
-        }
+        let is_complete = reconcile_partitions(directory, &first, &target, &partitions).await?;
         if target.tombstone.is_some() {
             let op = KafkaOp::RemoveTombstone {
                 tenant: name.tenant.clone(),
@@ -171,12 +165,12 @@ pub(super) async fn reconcile_outdated(directory: &Directory) -> KafkaResult<()>
     for first in &states {
         let targets = AllTargets.evaluate(&first.get());
         for (name, target) in targets {
-            let is_outdated = |index| {
+            let needs_steps = |index| {
                 let partition = Partition::new(&name, index);
                 let shard = directory.local.shards.id_of_stream(&partition.stream);
                 !target.steps(first, &states[usize::from(shard.get()) - 1], &partition).is_empty()
             };
-            if (1..target.partitions).any(is_outdated) {
+            if (1..target.partitions).any(needs_steps) {
                 reconcile(directory, &name).await?;
             }
         }
@@ -192,6 +186,47 @@ pub(crate) async fn finish_deletion(directory: &Directory, name: &StreamRef) -> 
         reconcile(directory, name).await?;
     }
     Ok(())
+}
+
+/// Changes every partition that it can, and then returns the first error.
+async fn reconcile_partitions(
+    directory: &Directory,
+    first: &StateRef,
+    target: &Target,
+    partitions: &[Partition],
+) -> KafkaResult<bool> {
+    let shard_of = |partition: &Partition| directory.local.shards.id_of_stream(&partition.stream);
+    let mut unavailable = BTreeSet::new();
+    let mut result = Ok(true);
+    for some in partitions.chunks(CONCURRENCY) {
+        let available =
+            Vec::from_iter(some.iter().filter(|partition| !unavailable.contains(&shard_of(partition))));
+        let changes = Vec::from_iter(
+            available.iter().map(|partition| reconcile_partition(directory, first, target, partition)),
+        );
+        for (partition, changed) in available.into_iter().zip(join_all(changes).await) {
+            if let Err(error) = &changed
+                && (error.cause.code.is_retryable() || error.cause.code.may_have_had_effect())
+            {
+                unavailable.insert(shard_of(partition));
+            }
+            result = result.and_then(|is_complete| Ok(changed? && is_complete));
+        }
+    }
+    result
+}
+
+/// Whether the topic has a later version than this one of a partition. Retention and compaction must then wait, because the change may
+/// have told them to keep more. It fails if the shard of partition 0 is unavailable.
+pub(crate) async fn is_outdated(
+    states: States<'_>,
+    partition: &StreamRef,
+    version: HybridTime,
+) -> Result<bool> {
+    let Some((name, _)) = partition.name.as_partition() else { return Ok(false) };
+    let topic = StreamRef { tenant: partition.tenant.clone(), name };
+    let latest = states.latest_of(&topic).await?.query(&topic, TopicOf);
+    Ok(latest.is_some_and(|latest| latest.version > version))
 }
 
 async fn reconcile_partition(
