@@ -10,7 +10,8 @@ use duramen_state::{
     Disagreement, DisagreementKind, Selection, ShardState, find_disagreements, find_unlisted_offsets,
 };
 use duramen_types::kafka::{KafkaOp, Topic, TopicConfig};
-use duramen_types::{HybridTime, StreamConfig, counted};
+use duramen_types::mirror::{MirrorOp, Step, TopicStep};
+use duramen_types::{ControlOp, HybridTime, StreamConfig, counted};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
@@ -33,8 +34,11 @@ pub(super) async fn run(directory: &Directory) {
         {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+        let mut reported = None;
         while let Err(error) = Box::pin(repair_all(directory)).await {
-            tracing::debug!(%error, "failed to check the restored topics; retrying");
+            if reported.replace(error.cause.code) != Some(error.cause.code) {
+                tracing::warn!(%error, "failed to check the restored topics; retrying");
+            }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -85,6 +89,7 @@ async fn repair_all(directory: &Directory) -> KafkaResult<()> {
         return Ok(());
     }
     // A change that is in progress looks like a disagreement, but only until the next read barriers.
+    let mut result = Ok(());
     for found in scan(directory).await? {
         let is_same = |other: &Disagreement| {
             other.topic == found.topic && other.tenant == found.tenant && other.kind == found.kind
@@ -93,17 +98,19 @@ async fn repair_all(directory: &Directory) -> KafkaResult<()> {
             continue;
         }
         let name = StreamRef { tenant: found.tenant, name: found.topic };
-        match found.kind {
+        let repaired = match found.kind {
             DisagreementKind::NewerDescription(topic, config) => {
-                describe(directory, &name, topic, config).await?
+                describe(directory, &name, topic, config).await
             }
             DisagreementKind::NotDeleted(time) => {
-                finish_deletion(directory, &name, &found.partitions, time).await?
+                finish_deletion(directory, &name, &found.partitions, time).await
             }
-            _ => {}
-        }
+            _ => Ok(()),
+        };
+        // One topic must not keep the others from being repaired.
+        result = result.and(repaired);
     }
-    Ok(())
+    result
 }
 
 async fn scan(directory: &Directory) -> KafkaResult<Vec<Disagreement>> {
@@ -143,7 +150,7 @@ async fn describe(
     let Some(op) = directory.states().query(name, DescribingOp { lost, config }).await? else {
         return Ok(());
     };
-    directory.catalog.change(name, op.into()).await?;
+    directory.catalog.change(name, op).await?;
     tracing::warn!(topic = %name, "recovered the description of a restored topic from its partitions");
     reconcile(directory, name).await.map(drop)
 }
@@ -155,7 +162,7 @@ struct DescribingOp {
 }
 
 impl StreamQuery for DescribingOp {
-    type Response = Option<KafkaOp>;
+    type Response = Option<ControlOp>;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
         describing_op(state, stream, self.lost.clone(), self.config.clone())
@@ -163,7 +170,12 @@ impl StreamQuery for DescribingOp {
 }
 
 /// Returns `None` if a later change has made the description obsolete.
-fn describing_op(state: &ShardState, name: &StreamRef, lost: Topic, config: StreamConfig) -> Option<KafkaOp> {
+fn describing_op(
+    state: &ShardState,
+    name: &StreamRef,
+    lost: Topic,
+    config: StreamConfig,
+) -> Option<ControlOp> {
     let StreamRef { tenant, name } = name.clone();
     let is_deleted =
         state.journal().last_deletion(&tenant, &name).is_some_and(|event| event.time > lost.version);
@@ -171,9 +183,10 @@ fn describing_op(state: &ShardState, name: &StreamRef, lost: Topic, config: Stre
         return None;
     }
     let Some((stream, first)) = state.find(&tenant, &name) else {
-        return Some(KafkaOp::SyncPartition { tenant, name, config, topic: lost });
+        return Some(KafkaOp::SyncPartition { tenant, name, config, topic: lost }.into());
     };
     let live = state.kafka().topics.of(stream, first).into_owned();
+    let mirror = live.config.mirror().and_then(|name| name.parse().ok());
     let partitions = live.config.partitions.max(lost.config.partitions);
     let (config, settings) = if live.version < lost.version {
         (config, lost.config.settings)
@@ -183,12 +196,21 @@ fn describing_op(state: &ShardState, name: &StreamRef, lost: Topic, config: Stre
     } else {
         return None;
     };
-    Some(KafkaOp::ConfigureTopic {
-        stream,
-        version: live.version,
-        expected: first.config.clone(),
-        config,
-        topic: TopicConfig { partitions, settings },
+    let topic = TopicConfig { partitions, settings };
+    Some(match mirror {
+        // A mirrored topic rejects ordinary changes. If the lost change was its promotion, this repeats that.
+        Some(mirror) => {
+            let step = Step::Topic(name, TopicStep::Define { existing: Some(stream), config, topic });
+            ControlOp::Mirror(Box::new(MirrorOp { tenant, mirror, generation: None, step }))
+        }
+        None => KafkaOp::ConfigureTopic {
+            stream,
+            version: live.version,
+            expected: first.config.clone(),
+            config,
+            topic,
+        }
+        .into(),
     })
 }
 
