@@ -184,6 +184,7 @@ async fn restore_all_pages(
             };
         all.restores.extend(page.restores);
         all.skipped.extend(page.skipped);
+        all.warnings.extend(page.warnings);
         all.next = page.next;
         if all.next.is_none() {
             return Ok(all);

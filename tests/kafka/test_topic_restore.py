@@ -245,6 +245,18 @@ def test_warnings_cover_the_records_and_cursors_of_every_partition(node, client,
     assert any(f"{omitted} records" in warning for warning in warnings())
 
 
+def test_tenant_restore_warns_of_the_omitted_records_of_an_added_partition(node, client, topic):
+    for name in topic, f"{topic}-whole":
+        client.create(name, 2)
+    node.ctl("restore-point", "create", topic[-40:])
+    client.grow(topic, 3)
+    client.produce(topic, batch(["omitted"]), 2)
+    for name in topic, f"{topic}-whole":
+        client.delete(name)
+    first, _ = node.ctl_json("tenant", "restore", "default", "--restore-point", topic[-40:], "--prefix", topic)
+    assert [warning.split(":")[0] for warning in first["warnings"]] == [topic]
+
+
 def test_offset_fetch_returns_the_epoch_of_a_restored_topic(node, client, topic, group):
     client.create(topic)
     client.produce(topic, batch(["kept"]))

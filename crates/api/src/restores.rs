@@ -173,6 +173,8 @@ pub struct TenantRestorePage {
     pub restores: Vec<StreamRestore>,
     pub skipped: Vec<(StreamName, Error)>,
     pub next: Option<StreamName>,
+    /// Sentences about the records and streams that may not come back.
+    pub warnings: Vec<String>,
 }
 
 /// An event in a stream's history.

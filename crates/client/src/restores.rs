@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use duramen_proto::v1;
 use duramen_proto::v1::log_client::LogClient;
+use duramen_proto::{WARNING_HEADER, v1};
 use duramen_types::{
     HybridTime, Offset, Partitioner, RestoreMode, RestoreState, StreamConfig, StreamId, StreamName,
 };
@@ -148,6 +148,8 @@ pub struct TenantRestore {
     pub skipped: Vec<SkippedStream>,
     /// The token that starts the next page of restores, or `None` on the last page.
     pub next: Option<String>,
+    /// Sentences about the records and streams that may not come back. Nodes before release 0.4.0 send none.
+    pub warnings: Vec<String>,
 }
 
 /// A stream whose restore could not start.
@@ -213,9 +215,7 @@ impl Client {
         };
         let call = "restoring a tenant";
         let effect = if options.dry_run { Effect::None } else { Effect::Once };
-        let page = self
-            .call(call, effect, request, |mut log, request| async move { log.restore_tenant(request).await })
-            .await?;
+        let (page, warnings) = self.call(call, effect, request, send_tenant_restore).await?;
         let restores =
             page.restores.into_iter().map(|restore| StreamRestore::from_proto(call, effect, restore));
         let skipped = page
@@ -226,6 +226,7 @@ impl Client {
             restores: restores.collect::<Result<_, _>>()?,
             skipped: skipped.collect(),
             next: Some(page.next_page_token).filter(|token| !token.is_empty()),
+            warnings,
         })
     }
 
@@ -365,6 +366,18 @@ async fn send_restore(
         },
         response => response,
     }
+}
+
+/// Also returns the warnings.
+async fn send_tenant_restore(
+    mut log: LogClient<Channel>,
+    request: tonic::Request<v1::RestoreTenantRequest>,
+) -> Result<tonic::Response<(v1::RestoreTenantResponse, Vec<String>)>, tonic::Status> {
+    let response = log.restore_tenant(request).await?;
+    let headers = response.metadata().get_all(WARNING_HEADER);
+    let warnings =
+        Vec::from_iter(headers.iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()));
+    Ok(response.map(|page| (page, warnings)))
 }
 
 /// Converts the plan of release 0.3.0.

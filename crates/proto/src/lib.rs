@@ -43,6 +43,9 @@ pub const STREAM_EPOCH_HEADER: &str = "duramen-stream-epoch";
 /// Response header of a read from a cursor, with the number of records after the cursor that were trimmed. It is absent if there are none.
 pub const SKIPPED_RECORDS_HEADER: &str = "duramen-skipped-records";
 
+/// Response header of `RestoreTenant` with a sentence about records or streams that may not come back. It can occur several times.
+pub const WARNING_HEADER: &str = "duramen-warning";
+
 /// Request header with which a read accepts batches that have fewer records than offsets. Its value is `1`.
 pub const GAPS_HEADER: &str = "duramen-gaps";
 

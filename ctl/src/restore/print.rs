@@ -271,14 +271,31 @@ pub fn list(restores: &[StreamRestore], counts: &Counts, as_json: bool) -> Resul
 }
 
 pub fn tenant(all: &TenantRestore, counts: &Counts, as_json: bool) -> Result {
-    if !as_json && all.restores.is_empty() && all.skipped.is_empty() {
-        return output::line("no deleted streams were found");
+    if as_json {
+        return tenant_json(all, counts);
     }
-    list(&all.restores, counts, as_json)?;
-    all.skipped.iter().try_for_each(|skipped| match as_json {
-        true => output::json(&json!({ "stream": skipped.stream, "state": "skipped", "code": skipped.code, "error": skipped.message })),
-        false => output::line(&format!("skipped {}: {}", skipped.stream, output::escaped(&skipped.message))),
-    })
+    if all.restores.is_empty() && all.skipped.is_empty() {
+        output::line("no deleted streams were found")?;
+    } else {
+        list(&all.restores, counts, false)?;
+    }
+    for skipped in &all.skipped {
+        output::line(&format!("skipped {}: {}", skipped.stream, output::escaped(&skipped.message)))?;
+    }
+    all.warnings.iter().for_each(|warning| eprintln!("warning: {}", output::escaped(warning)));
+    Ok(())
+}
+
+/// Scripts expect one line for each stream, so the first line also has the warnings.
+fn tenant_json(all: &TenantRestore, counts: &Counts) -> Result {
+    let mut lines = Vec::from_iter(all.restores.iter().map(|restore| restore_json(restore, counts)));
+    for skipped in &all.skipped {
+        lines.push(json!({ "stream": skipped.stream, "state": "skipped", "code": skipped.code, "error": skipped.message }));
+    }
+    if let Some(first) = lines.first_mut() {
+        first["warnings"] = json!(all.warnings);
+    }
+    lines.iter().try_for_each(output::json)
 }
 
 fn percent_copied(restore: &StreamRestore) -> String {

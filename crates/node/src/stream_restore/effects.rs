@@ -8,6 +8,7 @@ use duramen_state::{Change, Event};
 use duramen_types::{CursorName, HybridTime, Offset, RestoreMode, StreamName, counted, listed};
 
 use super::plan::Plan;
+use super::planner::Detail;
 use super::topic::add_partition;
 use crate::placement::LostPeriod;
 use crate::stream_history::{as_totals, just_before};
@@ -16,6 +17,8 @@ use crate::stream_history::{as_totals, just_before};
 const MAX_LISTED_CURSORS: usize = 10_000;
 /// The number of cursors or streams that a warning names.
 const MAX_NAMES: usize = 5;
+const UNDECIDED_WARNING: &str = "Transactions that were undecided at that time count as aborted here. If one has committed since, the topics \
+                                 that are not restored to the same time keep their part of it.";
 
 /// What a restore would do.
 pub(super) struct Effects<'a> {
@@ -35,7 +38,7 @@ pub(super) struct Effects<'a> {
 }
 
 impl Effects<'_> {
-    pub(super) fn describe(&self) -> TopicRestorePlan {
+    pub(super) fn describe(&self, detail: Detail) -> TopicRestorePlan {
         let first = &self.plans[0];
         let mut restore = first.describe();
         for plan in &self.plans[1..] {
@@ -43,10 +46,14 @@ impl Effects<'_> {
         }
         restore.bytes = restore.bytes.saturating_add(self.kept_bytes());
         let mut warnings = Vec::from_iter(self.loss.map(|period| period.warning()));
-        self.warn_about_records(&mut warnings);
-        self.warn_about_consumers(&mut warnings);
-        self.warn_about_overwritten_keys(&mut warnings);
-        self.warn_about_settings(&mut warnings);
+        if detail == Detail::Full {
+            self.warn_about_records(&mut warnings);
+            self.warn_about_consumers(&mut warnings);
+            self.warn_about_overwritten_keys(&mut warnings);
+            self.warn_about_settings(&mut warnings);
+        } else {
+            self.warn_briefly(&mut warnings);
+        }
         let mut changes = (0..)
             .zip(self.plans)
             .flat_map(|(index, plan)| cursor_changes(plan).map(move |change| (index, change)));
@@ -80,6 +87,22 @@ impl Effects<'_> {
         self.plans.iter().any(test)
     }
 
+    fn warn_briefly(&self, warnings: &mut Vec<String>) {
+        if self.omitted > 0 {
+            warnings.push("The restore omits the records that were appended between that time and the deletion, which may be parts of \
+                 transactions. Their offsets will be reused.".to_owned());
+        }
+        if self.any(|plan| plan.spec.extension.first_undecided.is_some()) {
+            warnings.push(UNDECIDED_WARNING.to_owned());
+        }
+        if self.dropped > 0 {
+            warnings.push(
+                "The restore may lack displaced `local` records. See `duramenctl cluster rescued`."
+                    .to_owned(),
+            );
+        }
+    }
+
     fn warn_about_records(&self, warnings: &mut Vec<String>) {
         let Plan { spec, events, .. } = &self.plans[0];
         if self.omitted > 0 {
@@ -96,8 +119,7 @@ impl Effects<'_> {
             warnings.push(describe_other_version(events, spec.as_of));
         }
         if self.any(|plan| plan.spec.extension.first_undecided.is_some()) {
-            warnings.push("Transactions that were undecided at that time count as aborted here. If one has committed since, the topics that \
-                 are not restored keep their part of it.".to_owned());
+            warnings.push(UNDECIDED_WARNING.to_owned());
         }
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());

@@ -22,11 +22,12 @@ use crate::stream_history::just_before;
 use crate::topics::consumers::consuming_groups;
 use crate::topics::lookup::Partition;
 
-/// Whether a plan is shown to a person. Its warnings may need further past states, which would make a tenant restore slow.
+/// Which warnings a plan has. The full ones may need further past states, which would make a tenant restore slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detail {
-    WithWarnings,
-    TotalsOnly,
+    Full,
+    /// Only those about missing records, with the same text for all streams.
+    Brief,
 }
 
 pub(super) struct Planner<'a> {
@@ -72,8 +73,8 @@ impl<'a> Planner<'a> {
             let shard = restores.local.shards.id_of_stream(&self.topic);
             self.states.insert(shard, Arc::clone(&source.state));
             let events = match detail {
-                Detail::WithWarnings => self.events_of(&request.stream).await?,
-                Detail::TotalsOnly => restores.states().query(&request.stream, EventsOf(&self.topic)).await?,
+                Detail::Full => self.events_of(&request.stream).await?,
+                Detail::Brief => restores.states().query(&request.stream, EventsOf(&self.topic)).await?,
             };
             let plan = NewPlan { request, as_of: self.as_of, source: Some(&source.state), events: &events };
             let mut first = restores.states().query(&request.target(), plan).await??;
@@ -104,7 +105,7 @@ impl<'a> Planner<'a> {
                 let partitioner = partitioner::choose(restores, &plans).await?;
                 plans[0].spec.extension.keep_new = Some(KeepNew { partitioner });
             }
-            let omitted = if detail == Detail::WithWarnings { self.count_omitted(&plans).await? } else { 0 };
+            let omitted = self.count_omitted(&plans, detail).await?;
             let sources = restores.states().known_of_topic(&self.topic, jobs).await?;
             let rescued = plans.iter().filter_map(|plan| plan.spec.source_name.rescued());
             let rescued = rescued
@@ -128,7 +129,7 @@ impl<'a> Planner<'a> {
                 omitted_rescued,
                 loss,
             }
-            .describe();
+            .describe(detail);
             Ok((plans.swap_remove(0), effects))
         })
     }
@@ -316,7 +317,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The number of records that the topic got between the restored time and its next deletion, including those of added partitions.
-    async fn count_omitted(&mut self, plans: &[Plan]) -> Result<u64> {
+    async fn count_omitted(&mut self, plans: &[Plan], detail: Detail) -> Result<u64> {
         let first = &plans[0];
         let Some(deleted) =
             deletion_after(&first.events, self.as_of).filter(|_| first.spec.mode != RestoreMode::Untrim)
@@ -327,14 +328,32 @@ impl<'a> Planner<'a> {
         if self.topic.name.is_system() || deleted.time == self.as_of.next() {
             return Ok(omitted);
         }
-        let state = self.restores.source_at_log_time(&self.topic, just_before(deleted.time)).await?.state;
-        for index in 1..state.kafka().topics.get(deleted.stream).map_or(1, |topic| topic.config.partitions) {
+        let partitions = match detail {
+            Detail::Full => {
+                let state =
+                    self.restores.source_at_log_time(&self.topic, just_before(deleted.time)).await?.state;
+                state.kafka().topics.get(deleted.stream).map_or(1, |topic| topic.config.partitions)
+            }
+            Detail::Brief => self.count_deleted_partitions(deleted.time).await?,
+        };
+        for index in 1..partitions {
             let events = self.events_of(&Partition::new(&self.topic, index).stream).await?;
             let restored = plans.get(index as usize).map_or(Offset::ZERO, |plan| plan.spec.end);
             omitted += deletion_after(&events, deleted.time)
                 .map_or(0, |deletion| count_deleted(&events, deletion, restored));
         }
         Ok(omitted)
+    }
+
+    /// An upper bound for the partition count of the topic that was deleted at `time`, which needs no past state.
+    async fn count_deleted_partitions(&mut self, time: HybridTime) -> Result<u32> {
+        let mut count = 1;
+        while deletion_after(&self.events_of(&Partition::new(&self.topic, count).stream).await?, time)
+            .is_some()
+        {
+            count += 1;
+        }
+        Ok(count)
     }
 
     /// The dropped records of the terms that ended while a deleted partition existed. A shard doesn't record which stream they belong to.

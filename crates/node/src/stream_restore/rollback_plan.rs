@@ -80,7 +80,7 @@ impl RollbackPlan {
             }
             member.dry_run = true;
             let discarded =
-                restores.start(&member, &source, Detail::TotalsOnly, None).await?.plan.restore.discarded;
+                restores.start(&member, &source, Detail::Brief, None).await?.plan.restore.discarded;
             let discarded = counted(discarded.end.since(discarded.start), "record");
             warnings.push(match restores.states().query(&member.stream, LiveId).await? {
                 Some(_) => format!("Topic {name} is rolled back too, and discards {discarded}."),

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_api::{
-    Code, Error, RestoreRequest, Result, StreamRef, StreamRestore, TenantRestorePage, TenantRestoreRequest,
+    Code, Error, RestorePlan, RestoreRequest, Result, StreamRef, StreamRestore, TenantRestorePage,
+    TenantRestoreRequest,
 };
+use duramen_replication::time::rfc3339;
 use duramen_state::Selection;
-use duramen_types::{HybridTime, StreamName};
+use duramen_types::{HybridTime, StreamName, listed};
 use tokio::time::Instant;
 
 use super::StreamRestores;
@@ -19,6 +21,8 @@ use crate::stream_history::NameFilter;
 /// A page ends after this many streams, or after this time.
 const PAGE_STREAMS: usize = 500;
 const PAGE_DURATION: Duration = Duration::from_secs(10);
+/// The number of streams that a warning names. A page's warnings must fit in the response headers.
+const MAX_NAMES: usize = 3;
 
 /// Where a missing stream comes from.
 enum Origin {
@@ -43,24 +47,35 @@ pub(crate) async fn restore_tenant(
             && name.as_partition().is_none()
             && allowed(name)
     };
-    let missing = find_missing(restores, request, &names).await?;
-    let started = Instant::now();
     let mut page = TenantRestorePage::default();
+    let missing = find_missing(restores, request, &names, &mut page.warnings).await?;
+    let started = Instant::now();
+    let mut warned = BTreeMap::<String, Vec<StreamName>>::new();
+    let mut is_last_page = true;
     for (done, (name, origin)) in missing.into_iter().enumerate() {
         if done == PAGE_STREAMS || (done > 0 && started.elapsed() > PAGE_DURATION) {
-            return Ok(page);
+            is_last_page = false;
+            break;
         }
         let mut one = RestoreRequest::new(StreamRef { tenant: request.tenant.clone(), name: name.clone() });
         one.as_of = request.as_of;
         one.rate = request.rate;
         one.dry_run = request.dry_run;
         match restore_one(restores, &one, origin, on_start).await {
-            Ok(restore) => page.restores.push(restore),
+            Ok(plan) => {
+                page.restores.push(plan.restore);
+                plan.warnings
+                    .into_iter()
+                    .for_each(|warning| warned.entry(warning).or_default().push(name.clone()));
+            }
             Err(error) => page.skipped.push((name.clone(), error)),
         }
         page.next = Some(name);
     }
-    page.next = None;
+    page.next.take_if(|_| is_last_page);
+    for (warning, streams) in warned {
+        page.warnings.extend(listed(streams, MAX_NAMES).map(|streams| format!("{streams}: {warning}")));
+    }
     Ok(page)
 }
 
@@ -69,9 +84,9 @@ async fn restore_one(
     request: &RestoreRequest,
     origin: Origin,
     on_start: &(dyn Fn(&StreamRestore) + Sync),
-) -> Result<StreamRestore> {
-    if let Some(running) = restores.find_same_restore(request).await? {
-        return Ok(running);
+) -> Result<RestorePlan> {
+    if let Some(restore) = restores.find_same_restore(request).await? {
+        return Ok(RestorePlan { restore, rescued: None, cursors: Vec::new(), warnings: Vec::new() });
     }
     let source = match origin {
         _ if restores.exists(&request.stream).await? => return Err(name_taken(&request.stream)),
@@ -92,11 +107,11 @@ async fn restore_one(
         }
         Origin::BeforeDeletion(time) => restores.source_at_log_time(&request.stream, time).await?,
     };
-    let restore = restores.start(request, &source, Detail::TotalsOnly, None).await?.plan.restore;
+    let plan = restores.start(request, &source, Detail::Brief, None).await?.plan;
     if !request.dry_run {
-        on_start(&restore);
+        on_start(&plan.restore);
     }
-    Ok(restore)
+    Ok(plan)
 }
 
 /// The deleted streams. That includes names which a producer has created again, so that the caller learns about them.
@@ -104,6 +119,7 @@ async fn find_missing(
     restores: &StreamRestores,
     request: &TenantRestoreRequest,
     names: NameFilter<'_>,
+    warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<StreamName, Origin>> {
     if request.as_of.is_some() && request.deleted_since.is_some() {
         return Err(Error::new(
@@ -113,9 +129,19 @@ async fn find_missing(
     }
     let tenant = &request.tenant;
     let since = request.as_of.or(request.deleted_since).unwrap_or_default();
-    let deletions = restores.history.deleted(tenant, names, usize::MAX).await?.events.into_iter();
+    let deletions = restores.history.deleted(tenant, names, usize::MAX).await?;
+    if let Some(start) = deletions.complete_since.filter(|start| since < *start)
+        && request.as_of.is_none()
+        && request.after.is_none()
+    {
+        warnings.push(format!(
+            "The history starts at {}, so any stream that was deleted earlier is not restored. `as_of` (--as-of) finds such \
+             streams within the recovery window.",
+            rfc3339(start)
+        ));
+    }
     let mut deleted = BTreeMap::new();
-    for event in deletions.filter(|event| event.time >= since) {
+    for event in deletions.events.into_iter().filter(|event| event.time >= since) {
         deleted
             .entry(event.stream)
             .and_modify(|origin| *origin = Origin::Ambiguous)

@@ -79,10 +79,11 @@ fn cursor(change: CursorChange) -> v1::CursorChange {
     }
 }
 
+/// Also returns the warnings, for which the released message has no field.
 pub(super) async fn restore_tenant(
     guard: Guard,
     message: v1::RestoreTenantRequest,
-) -> Result<v1::RestoreTenantResponse> {
+) -> Result<(v1::RestoreTenantResponse, Vec<String>)> {
     let mut request = TenantRestoreRequest::new(convert::tenant(&message.tenant)?);
     request.as_of = message.as_of.map(HybridTime::from_micros);
     request.deleted_since = message.deleted_since.map(HybridTime::from_micros);
@@ -96,11 +97,12 @@ pub(super) async fn restore_tenant(
         code: error.code.as_str().to_owned(),
         message: error.message,
     });
-    Ok(v1::RestoreTenantResponse {
+    let response = v1::RestoreTenantResponse {
         restores: page.restores.into_iter().map(restore).collect(),
         skipped: skipped.collect(),
         next_page_token: page.next.map(Into::into).unwrap_or_default(),
-    })
+    };
+    Ok((response, page.warnings))
 }
 
 pub(super) async fn get_stream_restore(

@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_node::access::Guard;
 use duramen_proto::v1::log_server::Log;
-use duramen_proto::{GAPS_HEADER, LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, v1};
+use duramen_proto::{GAPS_HEADER, LEADS_HEADER, THROTTLE_NOTICES_HEADER, TIME_HEADER, WARNING_HEADER, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, TryFutureExt as _};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -179,6 +179,23 @@ fn add_leader_header<T>(
     }
 }
 
+/// Returns a function that moves a result's warnings into [`WARNING_HEADER`].
+fn add_warning_headers<M, T>(
+    _: &Arc<Edge>,
+    _: &M,
+) -> impl FnOnce(Response<(T, Vec<String>)>) -> Response<T> + use<M, T> {
+    |response| {
+        let (mut metadata, (message, warnings), extensions) = response.into_parts();
+        for warning in warnings {
+            metadata.append(
+                WARNING_HEADER,
+                warning.parse().expect("the sentences and the names of streams are ASCII"),
+            );
+        }
+        Response::from_parts(metadata, message, extensions)
+    }
+}
+
 /// Implements the generated trait. Each entry gives the method's name, its function in `calls.rs`, its [`Effect`], and optionally a
 /// function that adds response headers. A function after the request type parses a further argument from the request headers.
 ///
@@ -226,7 +243,7 @@ calls! {
     DeleteRestorePoint: delete_restore_point(v1::DeleteRestorePointRequest) -> v1::DeleteRestorePointResponse, Mutation;
     RestoreStream: restore_stream(v1::RestoreStreamRequest) -> v1::RestorePlan, Mutation;
     RestoreTopic: restore_topic(v1::RestoreTopicRequest) -> v1::TopicRestorePlan, Mutation;
-    RestoreTenant: restore_tenant(v1::RestoreTenantRequest) -> v1::RestoreTenantResponse, Mutation;
+    RestoreTenant: restore_tenant(v1::RestoreTenantRequest) -> v1::RestoreTenantResponse, Mutation, add_warning_headers;
     GetStreamRestore: get_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, ReadOnly;
     CancelStreamRestore: cancel_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, Mutation;
     ListStreamRestores: list_stream_restores(v1::ListStreamRestoresRequest) -> v1::ListStreamRestoresResponse, ReadOnly;

@@ -386,6 +386,8 @@ pub(crate) struct TenantRestoreJson {
     skipped: Vec<SkippedStreamJson>,
     /// The value of `page` that starts the next restores. It is null on the last page.
     next_page: Option<String>,
+    /// Sentences about the records and streams that may not come back.
+    warnings: Vec<String>,
 }
 
 /// Starts to undelete a tenant's missing streams.
@@ -427,6 +429,7 @@ pub(super) async fn restore_tenant(
             restores,
             skipped: skipped.collect(),
             next_page: page.next.map(Into::into),
+            warnings: page.warnings,
         }),
     ))
 }
