@@ -1,14 +1,18 @@
 """The loss of a disk while the shards of a topic are archived to different times."""
 
 import json
+import random
 import shutil
 from urllib.request import urlopen
 
 import pytest
 from batches import batch, numbered
+from mirrored import Mirror
 from node import BINARIES, CLIENT_PORT, Node
 from processes import run, wait_for, wait_until_equal
 from raw import RawClient
+from test_compaction import now
+from test_transaction_restores import Application
 
 PARTITIONS = 4
 SETTINGS = {"archive.segment_age": "10m", "cluster.shards": 8}
@@ -136,6 +140,65 @@ def test_partial_deletion_is_undone_by_the_suggested_command(node, client, topic
         await_deletion(node)
     node.ctl(*command, "--yes")
     wait_until_equal(lambda: [client.values(topic, index) for index in range(PARTITIONS)], values)
+
+
+def last_restore_state(node, topic):
+    return node.ctl_json("stream", "restore", topic, "--status")[0]["state"]
+
+
+def test_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client, topic):
+    values = filled_topic(client, topic)
+    for seed in range(20):
+        client.produce(topic, batch([random.Random(seed).randbytes(4000).hex()]))
+    node.ctl("stream", "restore", topic, "--replace", "--as-of", now(), "--rate", "1KiB", "--yes", "--no-wait")
+    node.ctl("archive", "flush")
+    node.ctl("stream", "restore", topic, "--cancel")
+    client.produce(topic, batch(["later"]), 2)
+    archive_shard(node, shard_of(node, f"{topic}~2"))
+    lose_disk(node)
+    wait_until_equal(lambda: last_restore_state(node, topic), "cancelled")
+    assert "have cancelled it" in node.log.read_text()
+    assert client.values(topic, 2) == [*values[2], "later"]
+
+
+def test_linked_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client):
+    application = Application(node, client, "app")
+    values = [random.Random(seed).randbytes(8000).hex() for seed in range(10)]
+    for offset, value in enumerate(values, 1):
+        before_last = now()
+        application.process(value, offset).commit()
+    application.roll_back(before_last, "--linked", "--rate", "1KiB", "--no-wait")
+    wait_for("the member", lambda: application.changelog in node.ctl("stream", "restore", "--status"))
+    node.ctl("archive", "flush")
+    node.ctl("stream", "restore", application.output, "--cancel")
+    node.append(application.changelog, ["later"])
+    archive_shard(node, shard_of(node, application.changelog))
+    lose_disk(node)
+    wait_until_equal(lambda: last_restore_state(node, application.output), "cancelled")
+    assert "have cancelled it" in node.log.read_text()
+    application.assert_has(values, changelog=[*values, "later"])
+
+
+@pytest.mark.parametrize("change", ["setting", "promotion"])
+def test_lost_description_of_a_mirrored_topic_is_recovered(node, client, topic, tmp_path, change):
+    (tmp_path / "source").mkdir()
+    with Node(tmp_path / "source") as source, RawClient(source.kafka) as writer:
+        values = filled_topic(writer, topic)
+        mirror = Mirror(node, source.kafka, topic)
+        mirror.once()
+        node.ctl("archive", "flush")
+        if change == "setting":
+            writer.configure(topic, {"segment.ms": "70000"})
+            mirror.once()
+        else:
+            mirror.ctl("promote", topic, "--force", "--yes")
+    archive_shard(node, shard_of(node, f"{topic}~2"))
+    assert set(lose_disk(node)) == {"description_lost"}
+    wait_for("the repair", lambda: "recovered the description" in node.log.read_text())
+    if change == "setting":
+        assert client.settings(topic)["segment.ms"] == "70000"
+    else:
+        assert client.produce(topic, batch(["new"])) == len(values[0])
 
 
 def test_partition_that_awaits_adoption_degrades_health_until_finalize(tmp_path, topic):

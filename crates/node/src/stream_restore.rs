@@ -46,7 +46,7 @@ use self::rollback::RollbackJob;
 use self::rollback_plan::RollbackPlan;
 pub(crate) use self::scheduler::Scheduler;
 pub(crate) use self::tenant::restore_tenant;
-use self::topic::Partitions;
+use self::topic::{Partitions, wait_for_archive};
 use crate::access_control::Access;
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, States, select_topic};
@@ -126,14 +126,13 @@ impl StreamRestores {
         let request = &mut request.clone();
         request.linked &= rollback.has_others();
         let existed = self.exists(&request.stream).await?;
-        let mut effects =
-            match self.start(request, &source, Detail::WithWarnings, rollback.role.clone()).await {
-                // A client has created the topic again while the restore was planned.
-                Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
-                    self.start(request, &source, Detail::WithWarnings, rollback.role.clone()).await?
-                }
-                started => started?,
-            };
+        let mut effects = match self.start(request, &source, Detail::Full, rollback.role.clone()).await {
+            // A client has created the topic again while the restore was planned.
+            Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
+                self.start(request, &source, Detail::Full, rollback.role.clone()).await?
+            }
+            started => started?,
+        };
         rollback.add_to(&mut effects);
         let plan = &mut effects.plan;
         if effects.instant && self.local.archive.as_ref().is_some_and(|archive| archive.count_findings() > 0)
@@ -261,7 +260,7 @@ impl StreamRestores {
         if self.exists(&request.target()).await? {
             return Ok(None);
         }
-        Ok(Some(self.start(request, source, Detail::TotalsOnly, None).await?.plan.restore))
+        Ok(Some(self.start(request, source, Detail::Brief, None).await?.plan.restore))
     }
 
     /// Plans the restore of one stream, and commits the job unless this is a dry run.
@@ -331,7 +330,7 @@ impl StreamRestores {
         if partitions.start(id).await.is_ok() {
             return Ok(());
         }
-        partitions.start(id).await.map_err(|error| {
+        partitions.start(id).await.map(drop).map_err(|error| {
             Error::new(
                 Code::UnknownOutcome,
                 format!(
@@ -407,11 +406,16 @@ impl StreamRestores {
             return Err(Error::new(Code::InvalidArgument, message));
         }
         let partitions = Partitions::of_job(self, stream, copy).await?;
+        let rollback = RollbackJob::new(self, copy, &spec);
+        let mut have_all_begun = Box::pin(rollback.have_members_begun()).await.unwrap_or(false);
+        if let Some(partitions) = &partitions {
+            have_all_begun &= partitions.have_begun(copy).await.unwrap_or(false);
+        }
         let cancel = |copy| self.catalog.change(stream, ControlOp::Restore(RestoreOp::Cancel(copy)));
         cancel(copy)
             .await
             .map_err(|error| if error.code == Code::UnknownStream { not_running() } else { error })?;
-        RollbackJob::new(self, copy, &spec).release_groups().await;
+        rollback.release_groups().await;
         if let Some(partitions) = partitions {
             partitions.cancel(copy).await;
             // The topic may have grown. If this fails, its leader creates the partitions.
@@ -423,7 +427,21 @@ impl StreamRestores {
             // If this fails, that restore finishes, which replaces nothing.
             let _ = cancel(rescued).await;
         }
+        if !have_all_begun {
+            self.archive_cancellation(stream).await?;
+        }
         self.describe_changed(stream, copy).await
+    }
+
+    /// A partition that had no job yet has no trace of the cancellation, so its later records are safe only once that is archived.
+    async fn archive_cancellation(&self, stream: &StreamRef) -> Result<()> {
+        let archived = async { wait_for_archive(self, [&self.states().known_of(stream).await?]).await };
+        archived.await.map_err(|_| {
+            let message = format!(
+                "the restore of topic {stream} is cancelled, but that is not archived yet, so a loss of all disks would resume it; check the archive"
+            );
+            Error::new(Code::UnknownOutcome, message)
+        })
     }
 
     /// The first `limit` of a tenant's running restores, by name.

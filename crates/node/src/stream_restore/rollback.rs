@@ -14,7 +14,7 @@ use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreSpe
 use super::linked_groups::LinkedGroups;
 use super::planner::Detail;
 use super::rollback_plan::member_request;
-use super::topic::wait_for_archive;
+use super::topic::{Partitions, has_cancellation, wait_for_archive};
 use super::{StreamRestores, links};
 use crate::query::stream::{LiveId, RunningJob, RunningRestore};
 use crate::topics::lookup::Partition;
@@ -85,7 +85,7 @@ impl<'a> RollbackJob<'a> {
         own.rate = self.spec.rate.filter(|_| !self.spec.extension.is_instant).map(u64::from);
         own.restore_cursors = self.spec.extension.restores_cursors;
         for topic in self.other_topics(rollback) {
-            if self.member(&topic).await?.is_some() {
+            if self.member(&topic).await?.is_some() || self.was_cancelled_in(&topic).await? {
                 continue;
             }
             let Some((request, source)) =
@@ -93,9 +93,42 @@ impl<'a> RollbackJob<'a> {
             else {
                 continue;
             };
-            self.restores.start(&request, &source, Detail::TotalsOnly, self.member_role()).await?;
+            self.restores.start(&request, &source, Detail::Brief, self.member_role()).await?;
         }
         Ok(())
+    }
+
+    /// Whether this is an undecided root, and a recovery has lost its cancellation but not that of a member.
+    pub(super) async fn has_cancelled_member(&self) -> Result<bool> {
+        let undecided = self.spec.extension.rollback().filter(|rollback| rollback.decided.is_none());
+        for topic in undecided.map(|rollback| self.other_topics(rollback)).unwrap_or_default() {
+            if self.member(&topic).await?.is_none() && self.was_cancelled_in(&topic).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn was_cancelled_in(&self, topic: &StreamRef) -> Result<bool> {
+        let began = self.spec.topic.as_ref().map_or(HybridTime::MAX, |own| own.topic.version);
+        self.restores.states().sync_all().await?;
+        let count = self.restores.partition_count(topic).await?.max(1);
+        Ok(has_cancellation(&self.restores.states().known_of_topic(topic, count).await?, topic, began))
+    }
+
+    /// Whether every partition of every other topic has its job.
+    pub(super) async fn have_members_begun(&self) -> Result<bool> {
+        for topic in
+            self.spec.extension.rollback().map(|rollback| self.other_topics(rollback)).unwrap_or_default()
+        {
+            let Some(member) = self.member(&topic).await? else { return Ok(false) };
+            if let Some(partitions) = Partitions::of(self.restores, &member.job.spec)
+                && !partitions.have_begun(member.copy).await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Whether the topic may be swapped in, as far as transactions are concerned. Once that holds, it does for good.

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
+use duramen_types::transaction::RollbackRole;
 use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Pace, Turn};
 use super::keep_new::NewRecords;
 use super::rollback::RollbackJob;
-use super::topic::{Partitions, is_orphan};
+use super::topic::{Partitions, Start, is_orphan};
 use super::{StreamRestores, audit_detail, describe_running, groups, horizon};
 use crate::access_control::{Entry, Limit};
 
@@ -152,7 +153,12 @@ impl Scheduler {
                 job.pace.rate.resume_at = Instant::now() + POLL_INTERVAL;
                 return Ok(Turn::Paused);
             }
-            partitions.start(copy).await?;
+            if partitions.start(copy).await? == Start::Cancelled {
+                return self.repeat_cancellation(copy, &spec, &target).await;
+            }
+        }
+        if !job.may_decide && Box::pin(rollback.has_cancelled_member()).await? {
+            return self.repeat_cancellation(copy, &spec, &target).await;
         }
         if !job.has_started_members {
             Box::pin(rollback.start_members()).await?;
@@ -203,6 +209,21 @@ impl Scheduler {
         job.failing_since = None;
         job.reported = None;
         self.copier.clear_error(copy, &target).await.map(|()| Turn::Paused)
+    }
+
+    /// Cancels a job whose cancellation a recovery has lost.
+    async fn repeat_cancellation(
+        &self,
+        copy: StreamId,
+        spec: &RestoreSpec,
+        target: &StreamRef,
+    ) -> Result<Turn> {
+        tracing::warn!(stream = %target, "cancelling a stream restore, because its other partitions or topics have cancelled it");
+        if matches!(spec.extension.role, Some(RollbackRole::Member { .. })) {
+            // Its root then finds this cancellation.
+            return self.commit(RestoreOp::Cancel(copy), target).await.map(|()| Turn::Paused);
+        }
+        Box::pin(self.restores.cancel(target, Some(copy))).await.map(|_| Turn::Paused)
     }
 
     /// Cancels a job whose records may have expired.

@@ -5,15 +5,16 @@
 //! repeated, so any leader can continue. A job whose parent is gone cancels itself.
 //!
 //! Each phase is archived before the next one begins. Wherever the archive's shards end, a cluster that is restored from it therefore
-//! continues the restore, or has none of it (ADR 36).
+//! continues the restore, or has none of it (ADR 36). A cancellation doesn't wait for the archive, so that it works during an outage.
+//! A parent that has lost its cancellation finds it in the partitions' journals.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
-use duramen_state::{Layout, ShardState};
+use duramen_state::{Change, Layout, ShardState};
 use duramen_types::kafka::{RestoreTotals, TopicRestore};
-use duramen_types::{ControlOp, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
+use duramen_types::{ControlOp, HybridTime, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
 use super::StreamRestores;
@@ -42,6 +43,14 @@ pub(super) struct PartitionJob {
     /// The live stream, and its offsets that the source lacks.
     pub(super) live: Layout,
     pub(super) replaced: Range<Offset>,
+}
+
+/// The result of starting the jobs of the partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    Complete,
+    /// They were cancelled before, and a recovery has lost the parent's cancellation. The partitions may have new records.
+    Cancelled,
 }
 
 /// The other partitions of one restore.
@@ -115,18 +124,21 @@ impl<'a> Partitions<'a> {
     }
 
     /// Starts the jobs that the parent `id` still lacks. A decided parent lacks none.
-    pub(super) fn start(&mut self, id: StreamId) -> BoxFuture<'_, Result<()>> {
+    pub(super) fn start(&mut self, id: StreamId) -> BoxFuture<'_, Result<Start>> {
         Box::pin(async move {
             self.restores.states().sync_all().await?;
             let Some(started) = Self::of_job(self.restores, &self.target(0), id)
                 .await?
                 .filter(|started| started.topic.decided.is_none())
             else {
-                return Ok(());
+                return Ok(Start::Complete);
             };
             self.parent = started.parent;
             self.topic = started.topic;
             let states = self.states(self.topic.jobs).await?;
+            if has_cancellation(&states, &self.target(0), self.topic.topic.version) {
+                return Ok(Start::Cancelled);
+            }
             let mut begins = Vec::new();
             for index in 1..self.topic.jobs {
                 match self.job(&states, index) {
@@ -142,7 +154,7 @@ impl<'a> Partitions<'a> {
             // The requesting node and the parent's leader may both be doing this.
             match commit_all(self.restores, begins).await {
                 Err(error) if !self.has_all(&self.jobs(id).await?) => Err(error),
-                _ => Ok(()),
+                _ => Ok(Start::Complete),
             }
         })
     }
@@ -264,6 +276,20 @@ pub(super) async fn is_orphan(restores: &StreamRestores, spec: &RestoreSpec) -> 
     }
     restores.states().sync(&state.shard()).await?;
     Ok(is_gone())
+}
+
+/// Whether a partition has cancelled its part of a restore of the topic that began at or after `since`.
+pub(super) fn has_cancellation(states: &TopicStates<'_>, topic: &StreamRef, since: HybridTime) -> bool {
+    let is_match = |spec: &RestoreSpec| {
+        spec.topic.as_ref().is_some_and(|restore| restore.topic.version >= since)
+            && spec.tenant == topic.tenant
+            && spec.name.topic() == topic.name
+    };
+    states.by_shard.values().any(|state| {
+        let state = state.get();
+        let mut events = state.journal().events();
+        events.any(|event| matches!(&event.change, Change::RestoreCancelled(job) if is_match(&job.spec)))
+    })
 }
 
 /// Whether the job with this id is running.
