@@ -45,11 +45,11 @@ class Application:
     def process(self, value, offset):
         return self.producer.write(self.output, value, PARTITIONS).write(self.changelog, value).move(self.name, self.input, offset)
 
-    def assert_has(self, values, client=None):
+    def assert_has(self, values, client=None, changelog=None):
         client = client or self.client
         wait_for_markers(self.node)
         assert [fetch_committed(client, self.output, index) for index in PARTITIONS] == [values] * len(PARTITIONS)
-        assert fetch_committed(client, self.changelog) == values
+        assert fetch_committed(client, self.changelog) == (changelog or values)
         assert client.committed(self.name) == ({0: (len(values), "")} if values else {})
 
     def roll_back(self, time, *options, topic=None):
@@ -469,6 +469,36 @@ def test_undo_takes_groups_back_before_records_that_the_rollback_had_hidden(node
     client.commit(topic, topic, 1)
     undo(node, output)
     assert (fetch_committed(client, topic), client.committed(topic)[0]) == (["debit"], (0, ""))
+
+
+def test_linked_rollback_needs_the_tombstones_of_a_reverted_input(node, client, topic):
+    client.create(topic, 1, EAGER)
+    application = Application(node, client, topic, source=topic)
+    good = now()
+    write(node.kafka, topic, [("key", "value"), ("key", None), ("other", "value")])
+    application.process("bad", 3).commit()
+    wait_for("a pass", lambda: 0 not in fetch_all(client, topic))
+    # Otherwise the next pass would give the reverted stream an image of its own.
+    node.ctl("stream", "set", topic, "--no-compact")
+    client.configure(topic, {"delete.retention.ms": "0"})
+    node.ctl("stream", "restore", topic, "--revert", "--as-of", now(), "--yes")
+    with pytest.raises(CommandError, match="undo its compaction first"):
+        application.roll_back(good, "--linked")
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", good)
+    application.roll_back(good, "--linked")
+    assert fetch_all(client, topic)[:3] == [0, 1, 2]
+
+
+def test_tenant_restore_warns_of_a_transaction_between_two_deletions(alone):
+    producer = alone.process("value", 1)
+    alone.client.delete(alone.changelog)
+    producer.commit()
+    wait_for_markers(alone.node)
+    alone.client.delete(alone.output)
+    first, _ = alone.node.ctl_json("tenant", "restore", "default", "--deleted-since", "-1h")
+    history, undecided = first["warnings"]
+    assert "history starts" in history
+    assert undecided.startswith(f"{alone.changelog}: ") and "undecided" in undecided
 
 
 def test_undelete_warns_of_dropped_pending_offsets(node, client, application):

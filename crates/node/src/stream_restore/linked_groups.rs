@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
-use duramen_state::{Image, Selection, ShardState, Stream};
+use duramen_state::{Selection, ShardState, Stream};
 use duramen_types::kafka::settings::DELETE_RETENTION_MS;
 use duramen_types::kafka::{CommittedOffset, GroupId, KafkaOp};
 use duramen_types::transaction::{Footprint, GroupOffsets, Step};
-use duramen_types::{ControlOp, CursorName, HybridTime, Offset, StreamId, StreamName, counted};
+use duramen_types::{ControlOp, CursorName, HybridTime, Offset, RestoreMode, StreamId, StreamName, counted};
 use futures::future::try_join_all;
 
 use super::StreamRestores;
@@ -154,11 +154,11 @@ impl LinkedGroups<'_> {
                 if start < stream.trimmed {
                     return Err(lost_input(stream, group, "was trimmed; untrim it first"));
                 }
-                let last_pass = present.compaction().image(id).map(Image::mark);
-                if let Some(pass) = last_pass.filter(|pass| pass.end > start && pass.finished > time) {
+                let finished = last_pass(present, id, stream);
+                if present.layout(id).gaps_end() > start && finished > time {
                     let retention =
                         settings::number(&present.kafka().topics.of(id, stream).config, DELETE_RETENTION_MS);
-                    if pass.finished.since(time) >= Duration::from_millis(retention) {
+                    if finished.since(time) >= Duration::from_millis(retention) {
                         return Err(lost_input(
                             stream,
                             group,
@@ -272,6 +272,16 @@ impl LinkedGroups<'_> {
 fn cursor(state: &ShardState, id: StreamId, group: &CursorName) -> Option<CommittedOffset> {
     let offset = state.stream(id)?.cursors.get(group)?.offset;
     Some(CommittedOffset { offset, metadata: state.kafka().metadata.get(id, group).to_owned() })
+}
+
+/// An upper bound for the end of the last compaction pass. A restored stream may have the records of an image without its marks.
+fn last_pass(state: &ShardState, id: StreamId, stream: &Stream) -> HybridTime {
+    if let Some(image) = state.compaction().image(id) {
+        return image.mark().finished;
+    }
+    // An untrim may take an image that is newer than its time.
+    let restore = state.journal().restore_of(id).filter(|job| job.spec.mode != RestoreMode::Untrim);
+    restore.map_or(stream.created, |job| job.spec.as_of)
 }
 
 fn lost_input(stream: &Stream, group: &CursorName, problem: &str) -> Error {
