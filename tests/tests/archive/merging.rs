@@ -456,6 +456,23 @@ fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
 }
 
 #[test]
+fn instant_restore_is_rejected_after_a_rebuild_without_the_window() -> Result<()> {
+    let site = Site::new()?;
+    let mut node = site.settings("node").start()?;
+    write(&node, 5, 5000)?;
+    ctl(&node, "stream delete bulk")?;
+    write(&node, 5, 10)?;
+    ctl(&node, "stream delete ledger")?;
+    node.terminate()?;
+    let maintainer = site.maintainer()?.with_window();
+    (0..6).try_for_each(|_| maintainer.run().map(drop))?;
+    site.remove("_floors/")?;
+    site.archiver("rebuild")?.succeed()?;
+    node.start_again()?;
+    Tool::ctl(&node)?.line("stream restore ledger").fail(1, &["not_covered", "retention window"]).map(drop)
+}
+
+#[test]
 fn rebuild_accepts_a_corrupt_segment_only_on_request() -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;

@@ -3,7 +3,7 @@
 //! Expiry writes its horizon, and then looks for new jobs in the archive. A job waits until it is archived, and then reads the horizon. So
 //! at least one side sees the other.
 
-use duramen_api::{Code, Result, StreamRef};
+use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_archive::{Branch, Floor};
 use duramen_types::{HybridTime, RestoreSpec};
 
@@ -34,7 +34,16 @@ pub(super) async fn check(restores: &StreamRestores, time: HybridTime) -> Result
         }
         error
     })?;
+    if floor.as_ref().is_some_and(has_lost_window) {
+        let message = "the archive has lost its retention window, so the records may have expired; set the window again with \
+                       `duramen-archiver expire`, or copy the records with a `rate` (--rate)";
+        return Err(Error::new(Code::NotCovered, message));
+    }
     check_retains(floor.as_ref(), view.branch(), time)
+}
+
+fn has_lost_window(floor: &Floor) -> bool {
+    !floor.has_window() && floor.merging.as_ref().is_some_and(|merging| merging.has_lost_window)
 }
 
 pub(super) fn check_retains(floor: Option<&Floor>, branch: &Branch, time: HybridTime) -> Result<()> {

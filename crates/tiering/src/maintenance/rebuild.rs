@@ -129,16 +129,19 @@ pub async fn rebuild(store: &Store, options: RebuildOptions) -> Result<Vec<Rebui
 async fn replacement_horizon(store: &Store, views: &[BranchView]) -> Result<Floor> {
     let mut floor = first_without_window(store);
     floor.holds = Hold::list(store).await?.iter().map(|hold| (hold.id, 0)).collect();
+    let mut has_expired = false;
     for view in views {
         for shard in view.shard_ids() {
+            has_expired |= !Expired::of(store, &view.branch().name, shard).await?.ranges.is_empty();
             let mut listed = store.list(&paths::merged_prefix(&view.branch().name, shard), None);
             while let Some(object) = listed.try_next().await? {
-                let horizon =
-                    object.key.as_ref().and_then(Rewritten::at).map_or(0, |rewritten| rewritten.horizon);
-                floor.number = floor.number.max(horizon + 1);
+                let rewritten = object.key.as_ref().and_then(Rewritten::at);
+                floor.number = floor.number.max(rewritten.map_or(0, |rewritten| rewritten.horizon) + 1);
+                has_expired |= rewritten.is_some_and(|rewritten| rewritten.kind == RewrittenKind::Thinned);
             }
         }
     }
+    floor.merging.get_or_insert_default().has_lost_window = has_expired;
     Ok(floor)
 }
 
