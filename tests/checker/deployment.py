@@ -15,6 +15,8 @@ from processes import ENVIRONMENT, start, wait_for
 from slow_store import SlowStore
 
 PATIENCE_SECONDS = 240
+# Maintenance and verification make a request for each of many thousand objects, so they take minutes on a small machine.
+COMMAND_SECONDS = 900
 SHARDS = 6
 WINDOW_DAYS = 5
 SETTINGS = {
@@ -105,7 +107,7 @@ class Deployment(ExitStack):
         text, command = " ".join([program, *map(str, arguments)]), self.command(program, *arguments, "--json")
         self.note(f"$ {text}")
         result = subprocess.run(
-            command, cwd=self.directory, env=ENVIRONMENT, input="", capture_output=True, text=True, timeout=PATIENCE_SECONDS
+            command, cwd=self.directory, env=ENVIRONMENT, input="", capture_output=True, text=True, timeout=COMMAND_SECONDS
         )
         self.note(f"  exit code {result.returncode}: {result.stderr[-1500:].strip()} {' '.join(result.stdout[:2000].split())}")
         if result.returncode:
@@ -129,7 +131,7 @@ class Deployment(ExitStack):
 
     def maintain(self, option):
         """Returns the report of a maintenance run. Of two that overlap, one stops, so this is repeated if a node has started its own."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + COMMAND_SECONDS
         while True:
             try:
                 return self.tool("duramen-archiver", "expire", f"--window={WINDOW_DAYS}d", option, "--delete", "--yes")[-1]
