@@ -138,11 +138,11 @@ def recover_shards(sequence):
 
 
 def try_to_recover(sequence, lost):
-    """The command is rejected until the other nodes have noticed the loss."""
+    """The command fails until the lagging node has started, and the others have noticed the loss."""
     try:
         return sequence.ctl("cluster", "recover", "--lost", ",".join(map(str, lost)), "--yes")
     except ToolError as error:
-        if "still running" not in str(error):
+        if error.code != "unreachable" and "still running" not in str(error):
             raise
         return sleep(1)
 
