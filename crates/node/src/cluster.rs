@@ -65,7 +65,7 @@ use self::activation::Activation;
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
 pub(crate) use self::levels::name_nodes;
 use self::member::Member;
-pub(crate) use self::recover::Recovery;
+pub(crate) use self::recover::{Recovery, Repaired};
 pub(crate) use self::rejection::is_removal;
 pub use self::roster::has_had_peers;
 pub(crate) use self::roster::{StoredRoster, known_peers, store_fence, stored_identity};

@@ -5,7 +5,7 @@
 //! 3. The map records the best log of each shard, and a much higher term.
 //! 4. That replica archives an entry of this term, becomes the only voter, and makes the other replicas dormant.
 //! 5. The map ends the freeze, and the planner adds voters.
-//! 6. The topics are repaired, and then the map allows appends.
+//! 6. The topics and transactions are repaired, and then the map allows appends.
 //!
 //! Each step is stored before the next one begins, so a repeated command resumes. `specs/recover.py` has the model.
 
@@ -37,7 +37,14 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 type Replicas = BTreeMap<ShardId, Vec<(ReplicaId, InspectedReplica)>>;
 
 /// The last step, which belongs to the layer above.
-type TopicRepair<'a> = BoxFuture<'a, Result<Vec<TornTopic>>>;
+type Repair<'a> = BoxFuture<'a, Result<Repaired>>;
+
+#[derive(Debug)]
+pub(crate) struct Repaired {
+    pub(crate) torn_topics: Vec<TornTopic>,
+    /// The time through which each recovered shard has all committed transactions.
+    pub(crate) complete_through: BTreeMap<ShardId, HybridTime>,
+}
 
 pub(crate) struct Recovery<'a> {
     scaling: Scaling<'a>,
@@ -51,7 +58,7 @@ impl<'a> Recovery<'a> {
         scaling: Scaling<'a>,
         lost: &[u64],
         dry_run: bool,
-        repair: TopicRepair<'_>,
+        repair: Repair<'_>,
     ) -> Result<ClusterRecovery> {
         let mut map = scaling.latest_map(None).await.map_err(|mut error| {
             error.message += ". If shard 0 has lost its majority, use `duramen-restore salvage` (runbook, \"Cluster majority lost\")";
@@ -230,15 +237,22 @@ impl<'a> Recovery<'a> {
         &self,
         affected: &BTreeSet<ShardId>,
         named: &Nodes,
-        repair: TopicRepair<'_>,
+        repair: Repair<'_>,
     ) -> Result<ClusterRecovery> {
         let continued = self.continue_shards(affected).await?;
-        let mut report = report(&continued, named, self.give_up_windows().await?);
+        let windows = self.give_up_windows().await?;
+        let mut reported = continued.clone();
+        let mut torn_topics = Vec::new();
         if !continued.unrepaired.is_empty() {
-            report.topic_disagreements = repair.await?;
+            let repaired = repair.await?;
+            torn_topics = repaired.torn_topics;
+            for (id, survivor) in &mut reported.unrepaired {
+                let time = repaired.complete_through.get(id).copied().unwrap_or(HybridTime::MAX);
+                survivor.complete_through = survivor.complete_through.min(time);
+            }
             let finish = |map: &mut PlacementMap| {
                 map.unrepaired.retain(|id, survivor| continued.unrepaired.get(id) != Some(survivor));
-                for (id, survivor) in &continued.unrepaired {
+                for (id, survivor) in &reported.unrepaired {
                     map.losses.record(
                         *id,
                         survivor.complete_through,
@@ -248,6 +262,8 @@ impl<'a> Recovery<'a> {
             };
             self.scaling.update(finish).await?;
         }
+        let mut report = report(&reported, named, windows);
+        report.topic_disagreements = torn_topics;
         Ok(report)
     }
 

@@ -7,6 +7,7 @@
 //! | `participant` | commits steps in a shard, and reports its part of a transaction |
 //! | `calls` | the messages between the two |
 //! | `resolver` | asks for the outcomes of open transactions, so that none hangs |
+//! | `lost_markers` | writes the markers again that `cluster recover` has lost |
 //! | `housekeeping` | writes pages of aborted ranges, and forgets unused ids |
 //! | `listing` | describes and aborts transactions for operators |
 
@@ -14,6 +15,7 @@ mod calls;
 mod coordinator;
 mod housekeeping;
 pub(crate) mod listing;
+pub(crate) mod lost_markers;
 mod participant;
 mod resolver;
 mod rules;

@@ -1,5 +1,7 @@
 //! The administrative operations: status, membership changes and archive operations.
 
+use std::collections::BTreeMap;
+
 use duramen_api::Result;
 use duramen_api::placement::{ClusterRecovery, PlacementStatus};
 use duramen_api::status::{
@@ -10,7 +12,8 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::Node;
-use crate::cluster::{PlacementChange, Position, Recovery};
+use crate::cluster::{PlacementChange, Position, Recovery, Repaired};
+use crate::kafka::transactions::lost_markers;
 use crate::topics::repair;
 
 impl Node {
@@ -37,8 +40,21 @@ impl Node {
         lost: &'a [u64],
         dry_run: bool,
     ) -> BoxFuture<'a, Result<ClusterRecovery>> {
-        let repair = Box::pin(async { Ok(repair::after_recovery(&self.0.topics.directory).await?) });
+        let repair = Box::pin(self.repair_recovered_shards());
         Box::pin(async move { Recovery::run(self.0.cluster.scaling()?, lost, dry_run, repair).await })
+    }
+
+    async fn repair_recovered_shards(&self) -> Result<Repaired> {
+        let directory = &self.0.topics.directory;
+        let mut complete_through = BTreeMap::new();
+        let unrepaired = self.0.local.shards.placement().map(|map| map.unrepaired.clone());
+        for (id, survivor) in unrepaired.unwrap_or_default() {
+            let repeat = || async {
+                Ok(lost_markers::repeat(directory, &self.0.reads, id, survivor.complete_through).await?)
+            };
+            complete_through.insert(id, repair::retry(repeat).await?);
+        }
+        Ok(Repaired { torn_topics: repair::after_recovery(directory).await?, complete_through })
     }
 
     /// Raises the cluster to the newest feature level of this release. Earlier releases can't run it afterwards.

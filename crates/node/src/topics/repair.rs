@@ -56,7 +56,7 @@ pub(crate) async fn after_recovery(directory: &Directory) -> KafkaResult<Vec<Tor
 }
 
 /// The leaders of recovered shards are still changing.
-async fn retry<T, F: Future<Output = KafkaResult<T>>>(step: impl Fn() -> F) -> KafkaResult<T> {
+pub(crate) async fn retry<T, F: Future<Output = KafkaResult<T>>>(step: impl Fn() -> F) -> KafkaResult<T> {
     for _ in 0..MAX_RETRIES {
         if let Ok(result) = Box::pin(step()).await {
             return Ok(result);

@@ -94,7 +94,9 @@ impl<'a> Resolver<'a> {
         let local = &self.directory.local;
         let previous = std::mem::take(&mut self.ages);
         let mut inquiries = Vec::new();
-        for shard in local.shards.data_replicas().iter().filter(|shard| shard.is_leader()) {
+        // A recovery first writes the markers that it has lost, because their coordinators may have forgotten the decisions.
+        let is_due = |shard: &Shard| shard.is_leader() && !local.shards.is_being_recovered(shard.id);
+        for shard in local.shards.data_replicas().iter().filter(|shard| is_due(shard)) {
             let state = shard.local_state();
             let mut by_coordinator = BTreeMap::<_, Vec<_>>::new();
             let mut ages = Ages { time: Instant::now(), by_key: BTreeMap::new() };
