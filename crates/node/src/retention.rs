@@ -219,6 +219,8 @@ impl Retention {
 
     /// Whether no change has come since the snapshot of the stream, including one that has reached only other partitions.
     ///
+    /// The records had then exceeded the limit while it applied, even if a change is committed before the trim.
+    ///
     /// `unavailable` has the shards that have failed to respond in this check, so that it waits for each only once.
     async fn has_same_limits(
         &self,
@@ -237,6 +239,11 @@ impl Retention {
                 return Ok(false);
             }
         }
+        // An isolated leader doesn't know that it was replaced, and would forward the trim once it reaches its successor.
+        if unavailable.contains(&shard.id) {
+            return Ok(false);
+        }
+        self.cluster.read_barrier(shard).await.inspect_err(|_| _ = unavailable.insert(shard.id))?;
         let state = shard.local_state();
         let version = state.kafka().topics.get(stream.id).map(|topic| topic.version);
         Ok(version == stream.version

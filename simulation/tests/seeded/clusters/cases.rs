@@ -10,15 +10,15 @@ use duramen_node::Node;
 use duramen_replication::shard::{Checkpoint, NotProposed};
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, FileKind, Machine};
 use duramen_simulation::{StoreFaults, observe, stream_ref};
-use duramen_types::ShardId;
 use duramen_types::batch::Record;
+use duramen_types::{ShardId, StreamConfig};
 
 use super::harness::Harness;
 
 pub type Case = (&'static str, fn() -> Result<Harness>);
 
 /// Each case ends with the same checks as a random history: all nodes are up and no data is lost.
-pub const ALL: [Case; 28] = [
+pub const ALL: [Case; 29] = [
     ("seven nodes survive the loss of three", seven_nodes),
     ("a rolled-back disk loses no acknowledged record", rolled_back),
     ("a node on a copied data directory exits", copied),
@@ -47,6 +47,7 @@ pub const ALL: [Case; 28] = [
     ("a follower that catches up slowly starts no election", no_election_while_catching_up),
     ("a member with a flipped bit in its WAL rejoins by itself", corrupt_wal),
     ("a wiped node regains its vote ahead of a spare learner", wiped_with_spare),
+    ("an isolated leader enforces no removed retention limit", isolated_leader_with_old_limit),
 ];
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -512,6 +513,41 @@ fn isolated_leader() -> Result<Harness> {
     cluster.wait(12 * SECOND)?;
     (1..3).for_each(|at| cluster.machines[at].store.set(StoreFaults::clear()));
     cluster.wires.heal();
+    Ok(harness)
+}
+
+fn isolated_leader_with_old_limit() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
+    // With this many, the isolated node is always about to trim one.
+    let streams = Vec::from_iter((0..16).map(|number| stream_ref(&format!("limited-{number}"))));
+    for stream in streams.clone() {
+        cluster.ask(0, "create a stream", |node| async move {
+            let mut config = StreamConfig::default();
+            config.retention.age_seconds = Some(30);
+            node.create_stream(&stream, config).await?;
+            let payload = api::AppendPayload::Records(vec![Record::default()]);
+            node.append_and_wait(api::AppendRequest::new(stream, payload)).await
+        })??;
+    }
+    isolate(cluster, 0);
+    cluster.until("the others lead", WAIT_TIMEOUT, |cluster| {
+        Ok(shards_led(cluster, 1) + shards_led(cluster, 2) == 3)
+    })?;
+    for stream in streams.clone() {
+        let patch = api::StreamConfigPatch { retention_age_seconds: Some(None), ..Default::default() };
+        cluster.ask(1, "remove the limit", |node| async move {
+            node.configure_stream(&stream, patch).await
+        })??;
+    }
+    cluster.wait(40 * SECOND)?;
+    cluster.wires.heal();
+    cluster.wait(10 * SECOND)?;
+    for stream in streams {
+        let info =
+            cluster.ask(1, "describe", |node| async move { node.describe_stream(&stream).await })??;
+        ensure!(info.first < info.next, "stream {} was trimmed", info.stream);
+    }
     Ok(harness)
 }
 
