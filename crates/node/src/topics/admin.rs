@@ -200,8 +200,19 @@ impl Topics {
         if let Some(Some(bytes)) = patch.retention_bytes {
             self.forget_size_setting(name, bytes).await?;
         }
+        let sets_acknowledgement = patch.acknowledgement.is_some();
         let info = self.directory.catalog.configure_stream(name, patch).await?;
-        self.propagate(name).await;
+        if !sets_acknowledgement {
+            self.propagate(name).await;
+        } else if let Err(error) = reconcile(&self.directory, name).await {
+            // Appends go by their own partition's level, so the caller must not rely on the new one yet.
+            let message = format!(
+                "topic {name} has the new settings, but some of its partitions keep their old acknowledgement level until shortly \
+                 after their shard returns ({}). Repeat the change until it succeeds",
+                error.cause.message
+            );
+            return Err(Error::new(Code::UnknownOutcome, message));
+        }
         Ok(info)
     }
 

@@ -1,4 +1,4 @@
-"""Retention never enforces a limit that was removed."""
+"""Once a change of a topic has succeeded, no partition goes by the old setting."""
 
 import time
 from itertools import combinations
@@ -8,10 +8,17 @@ from batches import batch
 from compacted import write
 from node import Node
 from placed import PlacedCluster, retry
-from processes import DEADLINE_SECONDS, wait_for
+from processes import DEADLINE_SECONDS, CommandError, wait_for
 from raw import EARLIEST, RawClient, produce_request
 
 pytestmark = pytest.mark.slow
+
+
+def majority_of_another_shard(cluster, first_shard):
+    """Two nodes without which the shard of partition 0, and shard 0, keep their majority."""
+    holders = [{*cluster.holders(shard)} for shard in range(9)]
+    pairs = [{*pair} for nodes in holders[1:] for pair in combinations(nodes, 2)]
+    return next(pair for pair in pairs if not pair <= holders[first_shard] and len(holders[0] - pair) > len(holders[0]) / 2)
 
 
 def test_limit_that_is_removed_during_a_check_trims_nothing(tmp_path):
@@ -36,9 +43,7 @@ def test_limit_that_is_removed_while_a_shard_is_down_trims_nothing(tmp_path, top
     with PlacedCluster(tmp_path, settings) as cluster, RawClient(cluster.kafka) as client:
         cluster.start(cluster.nodes)
         first_shard = retry(cluster.nodes[0], "stream", "create", topic, "--partitions", "100", "--retention-age", f"{age}s")["shard"]
-        holders = [{*cluster.holders(shard)} for shard in range(9)]
-        pairs = [{*pair} for nodes in holders[1:] for pair in combinations(nodes, 2)]
-        lost = next(pair for pair in pairs if not pair <= holders[first_shard] and len(holders[0] - pair) > len(holders[0]) / 2)
+        lost = majority_of_another_shard(cluster, first_shard)
         gateway = next(node for node in cluster.nodes if node not in lost)
         expiry = time.monotonic() + age
         write(cluster.kafka, topic, [("key", "value")], partitions)
@@ -53,3 +58,21 @@ def test_limit_that_is_removed_while_a_shard_is_down_trims_nothing(tmp_path, top
         write(cluster.kafka, "later", [("key", "value")], range(8))
         wait_for("a check", lambda: all(client.offset("later", EARLIEST, index) for index in range(8)), 2 * DEADLINE_SECONDS)
         assert [index for index in partitions if client.offset(topic, EARLIEST, index)] == []
+
+
+def test_acknowledgement_level_fails_until_every_partition_has_it(tmp_path, topic):
+    with PlacedCluster(tmp_path, {"cluster.lease": "2s", "cluster.replace_after": "30m"}) as cluster:
+        cluster.start(cluster.nodes)
+        lost = majority_of_another_shard(cluster, retry(cluster.nodes[0], "stream", "create", topic, "--partitions", "100")["shard"])
+        gateway = next(node for node in cluster.nodes if node not in lost)
+        for node in lost:
+            node.kill()
+        retry(gateway, "stream", "set", topic, "--retention-age", "7d")
+        change = ["stream", "set", topic, "--ack", "archived"]
+        for _ in range(2):
+            with pytest.raises(CommandError, match=r"(?s)exit code 3: .*keep their old acknowledgement level"):
+                gateway.ctl(*change)
+        for node in lost:
+            node.spawn()
+        retry(gateway, *change)
+        assert {retry(gateway, "stream", "describe", f"{topic}~{index}")["acknowledgement"] for index in range(1, 9)} == {"archived"}
