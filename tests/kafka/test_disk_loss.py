@@ -33,13 +33,17 @@ def append_archived(node, stream, tenant="default"):
     node.ctl("append", stream, "--ack", "archived", "--plain", "--tenant", tenant, stdin="archived\n")
 
 
-def archive_shard(node, shard):
-    """Archives one shard, by way of an unrelated stream."""
+def stream_in_shard(node, shard):
     for name in numbered("other", 100):
         node.append(name, ["x"])
         if shard_of(node, name) == shard:
-            return append_archived(node, name)
+            return name
     raise AssertionError(f"no stream is in shard {shard}")
+
+
+def archive_shard(node, shard):
+    """Archives one shard, by way of an unrelated stream."""
+    append_archived(node, stream_in_shard(node, shard))
 
 
 def lose_disk(node):
@@ -146,7 +150,8 @@ def last_restore_state(node, topic):
     return node.ctl_json("stream", "restore", topic, "--status")[0]["state"]
 
 
-def test_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client, topic):
+@pytest.mark.parametrize("later_events", [0, pytest.param(1000, marks=pytest.mark.slow)])
+def test_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client, topic, later_events):
     values = filled_topic(client, topic)
     for seed in range(20):
         client.produce(topic, batch([random.Random(seed).randbytes(4000).hex()]))
@@ -154,6 +159,10 @@ def test_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client, t
     node.ctl("archive", "flush")
     node.ctl("stream", "restore", topic, "--cancel")
     client.produce(topic, batch(["later"]), 2)
+    neighbour = stream_in_shard(node, shard_of(node, f"{topic}~2"))
+    # These changes push the cancellation out of the shard's journal.
+    for number in range(later_events):
+        client.configure(neighbour, {"retention.ms": str(10**9 + number)})
     archive_shard(node, shard_of(node, f"{topic}~2"))
     lose_disk(node)
     wait_until_equal(lambda: last_restore_state(node, topic), "cancelled")

@@ -14,7 +14,7 @@ use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreSpe
 use super::linked_groups::LinkedGroups;
 use super::planner::Detail;
 use super::rollback_plan::member_request;
-use super::topic::{Partitions, has_cancellation, wait_for_archive};
+use super::topic::{HasForgotten, Partitions, has_cancellation, wait_for_archive};
 use super::{StreamRestores, links};
 use crate::query::stream::{LiveId, RunningJob, RunningRestore};
 use crate::topics::lookup::Partition;
@@ -113,7 +113,9 @@ impl<'a> RollbackJob<'a> {
         let began = self.spec.topic.as_ref().map_or(HybridTime::MAX, |own| own.topic.version);
         self.restores.states().sync_all().await?;
         let count = self.restores.partition_count(topic).await?.max(1);
-        Ok(has_cancellation(&self.restores.states().known_of_topic(topic, count).await?, topic, began))
+        let states = self.restores.states().known_of_topic(topic, count).await?;
+        Ok(has_cancellation(&states, topic, began)
+            || states.by_shard.values().any(|state| state.query(topic, HasForgotten(began))))
     }
 
     /// Whether every partition of every other topic has its job.

@@ -218,7 +218,7 @@ impl Scheduler {
         spec: &RestoreSpec,
         target: &StreamRef,
     ) -> Result<Turn> {
-        tracing::warn!(stream = %target, "cancelling a stream restore, because its other partitions or topics have cancelled it");
+        tracing::warn!(stream = %target, "cancelling a stream restore, because its other partitions or topics may have cancelled it");
         if matches!(spec.extension.role, Some(RollbackRole::Member { .. })) {
             // Its root then finds this cancellation.
             return self.commit(RestoreOp::Cancel(copy), target).await.map(|()| Turn::Paused);

@@ -136,7 +136,8 @@ impl<'a> Partitions<'a> {
             self.parent = started.parent;
             self.topic = started.topic;
             let states = self.states(self.topic.jobs).await?;
-            if has_cancellation(&states, &self.target(0), self.topic.topic.version) {
+            let began = self.topic.topic.version;
+            if has_cancellation(&states, &self.target(0), began) {
                 return Ok(Start::Cancelled);
             }
             let mut begins = Vec::new();
@@ -144,6 +145,9 @@ impl<'a> Partitions<'a> {
                 match self.job(&states, index) {
                     Some(job) if job.parent >= id => continue,
                     Some(orphan) => self.end(&[orphan], RestoreOp::Cancel).await?,
+                    None if states.query(&self.target(index), HasForgotten(began)) => {
+                        return Ok(Start::Cancelled);
+                    }
                     None => {}
                 }
                 begins.push((
@@ -290,6 +294,18 @@ pub(super) fn has_cancellation(states: &TopicStates<'_>, topic: &StreamRef, sinc
         let mut events = state.journal().events();
         events.any(|event| matches!(&event.change, Change::RestoreCancelled(job) if is_match(&job.spec)))
     })
+}
+
+/// Whether the shard's journal has lost an event from this time on. A partition without a job may then have cancelled it, and a second
+/// job would discard the records that it has accepted since.
+pub(super) struct HasForgotten(pub(super) HybridTime);
+
+impl StreamQuery for HasForgotten {
+    type Response = bool;
+
+    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
+        state.journal().evicted() >= Some(self.0)
+    }
 }
 
 /// Whether the job with this id is running.
