@@ -59,6 +59,12 @@ impl Maintainer {
         }
     }
 
+    fn run_without_merging(&self) -> Result<()> {
+        self.clock.advance(DAY * 2);
+        self.runtime.block_on(maintain(&self.store, &self.options, Trigger::Job, &|_| {}))?;
+        Ok(())
+    }
+
     fn run(&self) -> Result<MergeReport> {
         self.clock.advance(DAY * 2);
         self.runtime
@@ -457,6 +463,15 @@ fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
 
 #[test]
 fn instant_restore_is_rejected_after_a_rebuild_without_the_window() -> Result<()> {
+    reject_restore_without_the_window(|maintainer| maintainer.run().map(drop))
+}
+
+#[test]
+fn instant_restore_is_rejected_after_an_unmerged_archive_has_lost_its_horizons() -> Result<()> {
+    reject_restore_without_the_window(Maintainer::run_without_merging)
+}
+
+fn reject_restore_without_the_window(run: fn(&Maintainer) -> Result<()>) -> Result<()> {
     let site = Site::new()?;
     let mut node = site.settings("node").start()?;
     write(&node, 5, 5000)?;
@@ -465,7 +480,7 @@ fn instant_restore_is_rejected_after_a_rebuild_without_the_window() -> Result<()
     ctl(&node, "stream delete ledger")?;
     node.terminate()?;
     let maintainer = site.maintainer()?.with_window();
-    (0..6).try_for_each(|_| maintainer.run().map(drop))?;
+    (0..6).try_for_each(|_| run(&maintainer))?;
     site.remove("_floors/")?;
     site.archiver("rebuild")?.succeed()?;
     node.start_again()?;

@@ -4,8 +4,9 @@
 //! at least one side sees the other.
 
 use duramen_api::{Code, Error, Result, StreamRef};
-use duramen_archive::{Branch, Floor};
+use duramen_archive::{Branch, BranchView, Expired, Floor};
 use duramen_types::{HybridTime, RestoreSpec};
+use futures::future::try_join_all;
 
 use super::StreamRestores;
 use super::holds::bounded;
@@ -34,16 +35,24 @@ pub(super) async fn check(restores: &StreamRestores, time: HybridTime) -> Result
         }
         error
     })?;
-    if floor.as_ref().is_some_and(has_lost_window) {
-        let message = "the archive has lost its retention window, so the records may have expired; set the window again with \
-                       `duramen-archiver expire`, or copy the records with a `rate` (--rate)";
+    let has_lost_window = match &floor {
+        Some(floor) => {
+            !floor.has_window() && floor.merging.as_ref().is_some_and(|merging| merging.has_lost_window)
+        }
+        None => has_expired_segments(&view).await?,
+    };
+    if has_lost_window {
+        let message = "the archive has lost its retention window, so the records may have expired; set the earlier window again with \
+                       `duramen-archiver expire`, but no longer one, or copy the records with a `rate` (--rate)";
         return Err(Error::new(Code::NotCovered, message));
     }
     check_retains(floor.as_ref(), view.branch(), time)
 }
 
-fn has_lost_window(floor: &Floor) -> bool {
-    !floor.has_window() && floor.merging.as_ref().is_some_and(|merging| merging.has_lost_window)
+async fn has_expired_segments(view: &BranchView) -> Result<bool> {
+    let shards = view.line().flat_map(|branch| view.shard_ids().map(move |shard| (branch, shard)));
+    let notes = Vec::from_iter(shards.map(|(branch, shard)| Expired::of(view.store(), &branch.name, shard)));
+    Ok(bounded(try_join_all(notes)).await?.iter().any(|note| !note.ranges.is_empty()))
 }
 
 pub(super) fn check_retains(floor: Option<&Floor>, branch: &Branch, time: HybridTime) -> Result<()> {
