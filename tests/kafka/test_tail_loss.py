@@ -1,6 +1,7 @@
 """The accepted loss of a WAL tail, under running clients."""
 
 import shutil
+from datetime import UTC, datetime
 
 import pytest
 from cluster import Cluster
@@ -9,6 +10,7 @@ from librdkafka import GroupConsumer
 from placed import retry
 from processes import wait_for, wait_until_equal
 from raw import RawClient
+from transactional import read_committed
 
 PARTITIONS = range(100)
 LOST = "the lost record"
@@ -46,6 +48,7 @@ def test_running_consumers_skip_nothing_after_an_accepted_loss(tmp_path, topic):
             lagging.kill()
             produce("kept")
             produce(LOST)
+            during = datetime.now(UTC).isoformat()
             cluster.kill()
             shutil.rmtree(destroyed.data)
             cut_wal_before(suspect, LOST)
@@ -58,3 +61,4 @@ def test_running_consumers_skip_nothing_after_an_accepted_loss(tmp_path, topic):
             wait_for("the replacement", cluster.is_complete)
             produce("last")
         assert [client.values(topic, index) for index in PARTITIONS] == [["first", "kept", "reused", "later", "last"]] * len(PARTITIONS)
+        assert sorted(read_committed(lagging, topic, "--as-of", during)) == sorted(["first", "kept"] * len(PARTITIONS))
