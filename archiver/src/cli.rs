@@ -138,7 +138,7 @@ pub struct Expire {
     /// Enable merging for this and all later runs; release 0.3.0 can't use the archive afterwards
     #[arg(long)]
     pub merge: bool,
-    /// Enable merging, and let a node start the daily runs from now on; any later run without this option ends that
+    /// Enable merging, and let a node start the daily runs from now on; a later `expire --delete` without this option ends that
     #[arg(long)]
     pub hosted: bool,
     /// Enable merging and erasure for this and all later runs: deleted records are gone at most 46 days after the window

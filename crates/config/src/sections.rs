@@ -369,9 +369,9 @@ section! {
         /// The memory for the archived records that are downloaded ahead of Kafka consumers. Tenants get equal shares, and so do the
         /// connections of a tenant. A connection uses 2 to 96 MiB, and connections take turns if there is less for each.
         read_ahead: ByteSize = ByteSize::mib(128), in ByteSize::mib(2) => ByteSize::tib(1);
-        /// How far into the past `as_of` reads may go. If you run archive expiry, keep this no longer than its retention window. The
-        /// setting doesn't limit restores, which can go back to the archive's retention horizon, or to its beginning if expiry has never
-        /// run.
+        /// How far into the past `as_of` reads and stream restores may go. If you run archive expiry, keep this no longer than its
+        /// retention window. The setting doesn't limit cluster restores, which can go back to the archive's retention horizon, or to its
+        /// beginning if expiry has never run.
         recovery_window: Duration = 30 * DAY, in 60 * SECOND => 36_500 * DAY;
     }
 }

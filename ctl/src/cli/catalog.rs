@@ -131,8 +131,8 @@ pub enum StreamCommand {
     /// Restore a stream to an earlier time, with its offsets, cursors and settings.
     ///
     /// Without a time, this undoes the stream's last deletion, or its last trim with --untrim. Appends are rejected until the restore
-    /// has finished, which takes about a second at any size. Only --as and --rate copy the records. The restore continues if you interrupt
-    /// this command.
+    /// has finished, which takes about a second at any size. With --as or --rate, and in a few other cases, it copies the records
+    /// instead. The restore continues if you interrupt this command.
     #[command(alias = "undelete", after_help = examples![
         "# Undelete a stream",
         "duramenctl stream restore orders",

@@ -94,7 +94,7 @@ pub struct RestoreArgs {
     /// Restore point to restore, instead of a time.
     #[arg(long, value_name = "NAME", group = "time", value_parser = RestorePointName::parse)]
     pub restore_point: Option<RestorePointName>,
-    /// Maximum bytes to copy per second and stream, or `none`. A limit turns an instant restore into a copy [default: 100MiB].
+    /// Maximum bytes to copy per second and stream, or `none`. Giving a limit turns an instant restore into a copy [default for copies: 100MiB].
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub rate: Option<u64>,
     /// Print the plan, and change nothing.

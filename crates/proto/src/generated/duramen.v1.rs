@@ -2805,6 +2805,8 @@ pub mod log_client {
             self.inner.unary(req, path, codec).await
         }
         /// Starts to undelete a tenant's missing streams. Each call starts one page of restores.
+        ///
+        /// The response header `duramen-warning` names records and streams that may not come back. Show it to the user.
         pub async fn restore_tenant(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreTenantRequest>,
@@ -3548,6 +3550,8 @@ pub mod log_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Starts to undelete a tenant's missing streams. Each call starts one page of restores.
+        ///
+        /// The response header `duramen-warning` names records and streams that may not come back. Show it to the user.
         async fn restore_tenant(
             &self,
             request: tonic::Request<super::RestoreTenantRequest>,
