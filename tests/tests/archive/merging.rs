@@ -473,11 +473,20 @@ fn instant_restore_is_rejected_after_an_unmerged_archive_has_lost_its_horizons()
 
 fn reject_restore_without_the_window(run: fn(&Maintainer) -> Result<()>) -> Result<()> {
     let site = Site::new()?;
-    let mut node = site.settings("node").start()?;
+    // At level 3, the node would enable merging in its new archive.
+    let mut node = site.settings("node").set("cluster.level", "2").start()?;
+    ctl(&node, "cluster finalize")?;
     write(&node, 5, 5000)?;
     ctl(&node, "stream delete bulk")?;
     write(&node, 5, 10)?;
     ctl(&node, "stream delete ledger")?;
+    // Expiry keeps the segments since the last snapshot but one.
+    for name in ["first", "second"] {
+        ctl(&node, &format!("stream create {name}"))?;
+        ctl(&node, "archive snapshot")?;
+    }
+    ctl(&node, "stream create last")?;
+    ctl(&node, "archive flush")?;
     node.terminate()?;
     let maintainer = site.maintainer()?.with_window();
     (0..6).try_for_each(|_| run(&maintainer))?;
