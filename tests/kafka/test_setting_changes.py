@@ -75,4 +75,6 @@ def test_acknowledgement_level_fails_until_every_partition_has_it(tmp_path, topi
         for node in lost:
             node.spawn()
         retry(gateway, *change)
-        assert {retry(gateway, "stream", "describe", f"{topic}~{index}")["acknowledgement"] for index in range(1, 9)} == {"archived"}
+        assert {retry(gateway, "stream", "describe", f"{topic}~{index}")["config"]["acknowledgement"] for index in range(1, 9)} == {
+            "archived"
+        }
