@@ -19,6 +19,8 @@ DAYS_PER_ROUND = 2
 # Maintenance keeps some snapshots for 46 days before the retention horizon. Growth is normal until then.
 WARM_UP_ROUNDS = (46 + WINDOW_DAYS + 9) // DAYS_PER_ROUND
 MIN_ROUNDS = WARM_UP_ROUNDS + 20
+# The archive holds what the last rounds have written, so its figures are comparable only if all rounds take equally long.
+ROUND_SECONDS = 120
 LOAD_SECONDS = 12
 RECORDS_PER_TURN = 20
 # Retention by age ignores the jumps of the clock, so each topic has a size limit.
@@ -91,6 +93,7 @@ class Soak:
 
     def play_round(self, number):
         """Each round has new producers and group members, because leaks often hide in the state of departed clients."""
+        round_end = time.monotonic() + ROUND_SECONDS
         self.workload.restart()
         for group in self.groups:
             group.resize(1)
@@ -106,6 +109,10 @@ class Soak:
         with self.workload.running(PARTITIONS, writes := []):
             self.clock.advance(DAYS_PER_ROUND)
             self.deployment.maintain("--merge")
+            spare = round_end - time.monotonic()
+            if spare < 0:
+                print(f"this round is {-spare:.0f} s late, which raises the archive's next figures; the machine is too busy")
+            time.sleep(max(spare, 0))
         self.check_groups(writes)
 
     def use_short_lived_topic(self, name):
