@@ -281,7 +281,7 @@ impl ShardState {
     /// Adds an event of an existing stream to the journal.
     pub(crate) fn record(&mut self, time: HybridTime, id: StreamId, change: Change) {
         if let Some(stream) = self.streams.get(&id) {
-            let evicted = self.journal.record(time, id, stream, change);
+            let evicted = self.journal.record(self.level, time, id, stream, change);
             self.note_evicted(evicted);
         }
     }

@@ -7,12 +7,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use duramen_types::transaction::RollbackRole;
-use duramen_types::{HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName, TenantName};
+use duramen_types::{
+    FeatureLevel, HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName, TenantName,
+};
 
 use crate::{MAX_JOURNAL_EVENTS, Restore, Stream};
 
 /// Further trims of a stream are merged once the journal has this many, so that a client which trims constantly can't flood it.
 const SEPARATE_TRIMS: usize = 8;
+/// A journal with this many trims merges at once. It can't hold [`SEPARATE_TRIMS`] for each stream if hundreds are trimmed constantly.
+const MANY_TRIMS: usize = MAX_JOURNAL_EVENTS / 2;
 /// The longest time between the first and the last trim of one event.
 const MERGED_TRIMS_SPAN: Duration = Duration::from_secs(3600);
 
@@ -150,6 +154,7 @@ impl Journal {
     /// Adds an event, and returns the event that it evicts.
     pub(crate) fn record(
         &mut self,
+        level: FeatureLevel,
         time: HybridTime,
         id: StreamId,
         stream: &Stream,
@@ -157,7 +162,7 @@ impl Journal {
     ) -> Option<Event> {
         self.opened?;
         if let Change::Trimmed { .. } = change
-            && let Some(earlier) = self.take_mergeable_trim(time, id)
+            && let Some(earlier) = self.take_mergeable_trim(level, time, id)
         {
             change = earlier.change;
         }
@@ -181,11 +186,13 @@ impl Journal {
     }
 
     /// Removes the stream's last event, if a trim at `time` continues it.
-    fn take_mergeable_trim(&mut self, time: HybridTime, id: StreamId) -> Option<Event> {
+    fn take_mergeable_trim(&mut self, level: FeatureLevel, time: HybridTime, id: StreamId) -> Option<Event> {
         let own = self.events.iter().enumerate().rev().filter(|(_, event)| event.stream == id);
         let mut trims = own.take_while(|(_, event)| event.kind() == StreamEventKind::Trimmed);
         let (position, _) = trims.next().filter(|(_, last)| time.since(last.began()) <= MERGED_TRIMS_SPAN)?;
-        trims.nth(SEPARATE_TRIMS - 2)?;
-        self.events.remove(position)
+        let all_trims = self.events.iter().filter(|event| event.kind() == StreamEventKind::Trimmed);
+        let merges = trims.nth(SEPARATE_TRIMS - 2).is_some()
+            || (level >= FeatureLevel::TOPIC_RECOVERY && all_trims.count() >= MANY_TRIMS);
+        if merges { self.events.remove(position) } else { None }
     }
 }

@@ -161,7 +161,13 @@ pub(crate) fn apply(
                 job.cursors.clear();
             }
             job.spec.topic.iter_mut().for_each(|topic| topic.metadata.clear());
-            let evicted = state.journal.record(time, *copy, &stream, Change::RestoreCancelled(Box::new(job)));
+            let evicted = state.journal.record(
+                state.level,
+                time,
+                *copy,
+                &stream,
+                Change::RestoreCancelled(Box::new(job)),
+            );
             state.note_evicted(evicted);
         }
         RestoreOp::Decide(copy, totals) => {
@@ -326,7 +332,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         state.compaction.copied_gaps.insert(copy, job.spec.extension.gaps_end);
     }
     job.spec.bytes = stream.appended_bytes;
-    let evicted = state.journal.record(time, copy, &stream, Change::Restored(Box::new(job)));
+    let evicted = state.journal.record(state.level, time, copy, &stream, Change::Restored(Box::new(job)));
     state.note_evicted(evicted);
     state.insert_stream(copy, stream);
     Ok(())

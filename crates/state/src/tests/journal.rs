@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use duramen_types::{ControlOp, EntryBody, Offset, StreamConfig, StreamEventKind as Kind};
+use duramen_types::{ControlOp, EntryBody, FeatureLevel, Offset, StreamConfig, StreamEventKind as Kind};
 
 use super::{Driver, header};
 use crate::{Change, Event, MAX_JOURNAL_EVENTS};
@@ -43,6 +43,22 @@ fn frequent_trims_are_merged_for_an_hour() {
         _ => None,
     });
     assert_eq!(trims.collect::<Vec<_>>(), [68..70, 7..68, 6..7, 5..6, 4..5, 3..4, 2..3, 1..2, 0..1]);
+}
+
+#[test]
+fn constant_trims_of_many_streams_evict_nothing_at_level_3() {
+    for (level, evicts) in [(FeatureLevel::STREAM_RESTORE, true), (FeatureLevel::TOPIC_RECOVERY, false)] {
+        let mut driver = Driver::with_journal();
+        driver.control(ControlOp::SetLevel(level)).unwrap();
+        let streams = Vec::from_iter((0..200).map(|number| driver.create(&number.to_string())));
+        streams.iter().for_each(|stream| _ = driver.append(header(*stream, 100)));
+        for to in (1..=10).map(Offset::new) {
+            for &stream in &streams {
+                driver.control(ControlOp::TrimStream { stream, to }).unwrap();
+            }
+        }
+        assert_eq!(driver.state.journal().evicted().is_some(), evicts, "level {level}");
+    }
 }
 
 #[test]
