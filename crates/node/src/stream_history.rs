@@ -7,7 +7,7 @@ mod partitions;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::ops::{ControlFlow, Range};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ use crate::shard_map::ShardRef;
 
 /// The maximum number of past states that one request loads for a shard.
 const MAX_PAST_STATES: usize = 32;
+
+const ALL_TIMES: RangeInclusive<HybridTime> = HybridTime::ZERO..=HybridTime::MAX;
 
 /// Selects streams of a tenant by name.
 pub(crate) type NameFilter<'a> = &'a (dyn Fn(&StreamName) -> bool + Sync);
@@ -80,12 +82,12 @@ impl StreamHistory {
             ControlFlow::Break(())
         };
         let shard = self.local.shards.route_stream(stream);
-        let mut since =
-            self.walk(shard, &stream.tenant, select_stream(stream), HybridTime::ZERO, visit).await?;
+        let mut since = self.walk(shard, &stream.tenant, select_stream(stream), ALL_TIMES, visit).await?;
         let live = self.cluster.states().query(stream, TopicOf).await?;
         if may_have_had_partitions(live, stream, &events) {
             for shard in self.local.shards.route_data_shards() {
-                let (found, complete_since) = self.walk_topic(shard, stream, start).await?;
+                let (found, complete_since) =
+                    self.topic_events(shard, stream, start..=HybridTime::MAX).await?;
                 events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
                 since = since.max(complete_since);
             }
@@ -98,21 +100,13 @@ impl StreamHistory {
         Ok(first_page(events, limit, since, |last| last.time.as_micros().to_string()))
     }
 
-    /// The events of a topic's partitions in one shard, newest first. Those before `since` may be incomplete.
+    /// The events of a topic's partitions in one shard, newest first, and the time after which they are complete. That time is later than
+    /// the start of the `period` if the history doesn't reach back that far.
     pub(crate) async fn topic_events(
         &self,
         shard: ShardRef,
         topic: &StreamRef,
-        since: HybridTime,
-    ) -> Result<Vec<Event>> {
-        Ok(self.walk_topic(shard, topic, since).await?.0)
-    }
-
-    async fn walk_topic(
-        &self,
-        shard: ShardRef,
-        topic: &StreamRef,
-        since: HybridTime,
+        period: RangeInclusive<HybridTime>,
     ) -> Result<(Vec<Event>, HybridTime)> {
         let mut events = Vec::new();
         let mut seen = BTreeSet::new();
@@ -122,7 +116,7 @@ impl StreamHistory {
             }
             ControlFlow::Continue(())
         };
-        let complete_since = self.walk(shard, &topic.tenant, select_topic(topic), since, visit).await?;
+        let complete_since = self.walk(shard, &topic.tenant, select_topic(topic), period, visit).await?;
         Ok((events, complete_since))
     }
 
@@ -176,7 +170,7 @@ impl StreamHistory {
             self.local.shards.route_stream(stream),
             &stream.tenant,
             select_stream(stream),
-            HybridTime::ZERO,
+            ALL_TIMES,
             visit,
         )
         .await?;
@@ -224,27 +218,35 @@ impl StreamHistory {
             }
             ControlFlow::Continue(())
         };
-        let since =
-            self.walk(shard, tenant, Selection::Events(tenant.clone()), HybridTime::ZERO, visit).await?;
+        let since = self.walk(shard, tenant, Selection::Events(tenant.clone()), ALL_TIMES, visit).await?;
         Ok((deleted, since))
     }
 
     /// Visits a tenant's events in a shard, newest first. Unless `visit` breaks, all selected events after the returned time were visited.
     ///
-    /// No past state is loaded for the events up to `since`.
+    /// It begins at the end of the `period`, and loads no past state for the events up to its start.
     async fn walk(
         &self,
         shard: ShardRef,
         tenant: &TenantName,
         selection: Selection,
-        since: HybridTime,
+        period: RangeInclusive<HybridTime>,
         mut visit: impl FnMut(&Event) -> ControlFlow<()>,
     ) -> Result<HybridTime> {
         self.catalog.check_tenant(tenant).await?;
         self.cluster.require_level_of(&shard, FeatureLevel::STREAM_RESTORE).await?;
-        let state = self.cluster.states().latest(shard.clone(), selection.clone()).await?;
+        let (since, until) = period.into_inner();
+        let mut journal = if until == HybridTime::MAX {
+            self.cluster.states().latest(shard.clone(), selection.clone()).await?.get().journal().clone()
+        } else {
+            self.reads
+                .as_of
+                .state_at_log_time(shard.clone(), selection.clone(), until)
+                .await?
+                .journal()
+                .clone()
+        };
         let window_start = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
-        let mut journal = state.get().journal().clone();
         let mut past_states = 0;
         loop {
             let is_done = journal

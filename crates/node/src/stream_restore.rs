@@ -4,6 +4,7 @@
 //! schedules it ([`scheduler`]). An instant restore only has to confirm that expiry knows of it ([`horizon`]). Any other one protects its
 //! source from expiry ([`holds`]), and copies the records ([`copier`]). The `Node` methods document the operations.
 
+mod added_partitions;
 mod copier;
 mod effects;
 mod groups;
@@ -210,7 +211,9 @@ impl StreamRestores {
             if mode == RestoreMode::Untrim { StreamEventKind::Trimmed } else { StreamEventKind::Deleted };
         let select = |event: StreamEvent| (event.kind == kind).then_some(event.just_before);
         let found = if mode == RestoreMode::Untrim && self.partition_count(stream).await? > 1 {
-            self.history.events(stream, None, usize::MAX).await?.events.into_iter().find_map(select)
+            // A shard whose history is shorter may have forgotten its part of the trim.
+            let history = self.history.events(stream, None, usize::MAX).await?;
+            history.events.into_iter().find_map(select).filter(|time| Some(*time) >= history.complete_since)
         } else {
             self.history.find(stream, select).await?
         };
@@ -411,6 +414,7 @@ impl StreamRestores {
         if let Some(partitions) = &partitions {
             have_all_begun &= partitions.have_begun(copy).await.unwrap_or(false);
         }
+        let old_count = self.partition_count(stream).await?;
         let cancel = |copy| self.catalog.change(stream, ControlOp::Restore(RestoreOp::Cancel(copy)));
         cancel(copy)
             .await
@@ -420,6 +424,12 @@ impl StreamRestores {
             partitions.cancel(copy).await;
             // The topic may have grown. If this fails, its leader creates the partitions.
             let _ = reconcile(&self.directory, stream).await;
+            if spec.extension.keep_new.is_some()
+                && spec.live.is_some()
+                && let Err(error) = Box::pin(added_partitions::start_groups(self, stream, old_count)).await
+            {
+                tracing::warn!(%stream, %error, "failed to store the groups' offsets in the added partitions");
+            }
         }
         if let Some(rescued) =
             self.running_rescued(&running).await.ok().flatten().and_then(|rescued| rescued.id)

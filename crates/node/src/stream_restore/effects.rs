@@ -19,6 +19,8 @@ const MAX_LISTED_CURSORS: usize = 10_000;
 const MAX_NAMES: usize = 5;
 const UNDECIDED_WARNING: &str = "Transactions that were undecided at that time count as aborted here. If one has committed since, the topics \
                                  that are not restored to the same time keep their part of it.";
+const MAY_OMIT_WARNING: &str = "The restore may omit records that were appended between that time and the deletion, and reuse their offsets. \
+                                They can't be counted, because the recent history doesn't reach back that far.";
 
 /// What a restore would do.
 pub(super) struct Effects<'a> {
@@ -26,6 +28,8 @@ pub(super) struct Effects<'a> {
     pub(super) plans: &'a [Plan],
     /// The number of records that the source had at its deletion, and that the restore doesn't bring back.
     pub(super) omitted: u64,
+    /// The history lacks events after the restored time, so `omitted` may be too low.
+    pub(super) may_omit: bool,
     /// An upper bound for the displaced `local` records of the source that were dropped because it was deleted.
     pub(super) dropped: u64,
     /// The cursors that get the first offset of a partition in which they had none.
@@ -46,6 +50,9 @@ impl Effects<'_> {
         }
         restore.bytes = restore.bytes.saturating_add(self.kept_bytes());
         let mut warnings = Vec::from_iter(self.loss.map(|period| period.warning()));
+        if self.may_omit && self.omitted == 0 && first.spec.mode == RestoreMode::Undelete {
+            warnings.push(MAY_OMIT_WARNING.to_owned());
+        }
         if detail == Detail::Full {
             self.warn_about_records(&mut warnings);
             self.warn_about_consumers(&mut warnings);

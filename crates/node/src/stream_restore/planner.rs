@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef, TopicRestorePlan};
+use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event, Layout, ShardState};
 use duramen_types::kafka::TopicRestore;
 use duramen_types::{
@@ -39,6 +40,8 @@ pub(super) struct Planner<'a> {
     states: BTreeMap<ShardId, Arc<ShardState>>,
     /// The events of the source's partitions, newest first.
     events: BTreeMap<ShardId, Vec<Event>>,
+    /// Some of the events after the restored time are unknown.
+    lacks_events: bool,
     /// The groups that consume the live topic.
     groups: Option<BTreeSet<CursorName>>,
     /// The cursors that any partition had at the restored time.
@@ -55,6 +58,7 @@ impl<'a> Planner<'a> {
             as_of,
             states: BTreeMap::new(),
             events: BTreeMap::new(),
+            lacks_events: false,
             groups: None,
             past_cursors: None,
             rewound: BTreeSet::new(),
@@ -72,9 +76,15 @@ impl<'a> Planner<'a> {
             let restores = self.restores;
             let shard = restores.local.shards.id_of_stream(&self.topic);
             self.states.insert(shard, Arc::clone(&source.state));
-            let events = match detail {
-                Detail::Full => self.events_of(&request.stream).await?,
-                Detail::Brief => restores.states().query(&request.stream, EventsOf(&self.topic)).await?,
+            let partitions =
+                TopicOf.evaluate(&source.state, &self.topic).map_or(1, |topic| topic.config.partitions);
+            let events = if detail == Detail::Full || partitions > 1 {
+                self.events_of(&request.stream).await?
+            } else {
+                let (events, evicted) =
+                    restores.states().query(&request.stream, EventsOf(&self.topic)).await?;
+                self.lacks_events |= evicted > Some(self.as_of);
+                events
             };
             let plan = NewPlan { request, as_of: self.as_of, source: Some(&source.state), events: &events };
             let mut first = restores.states().query(&request.target(), plan).await??;
@@ -123,6 +133,8 @@ impl<'a> Planner<'a> {
             let effects = Effects {
                 plans: &plans,
                 omitted,
+                // Without a time, the restore starts just before the deletion.
+                may_omit: self.lacks_events && request.as_of.is_some(),
                 dropped,
                 rewound: &self.rewound,
                 rescued,
@@ -210,7 +222,10 @@ impl<'a> Planner<'a> {
     async fn events_of(&mut self, stream: &StreamRef) -> Result<Vec<Event>> {
         let shard = self.restores.local.shards.route_stream(stream);
         if !self.events.contains_key(&shard.id()) {
-            let events = self.restores.history.topic_events(shard.clone(), &self.topic, self.as_of).await?;
+            let period = self.as_of..=HybridTime::MAX;
+            let (events, complete_since) =
+                self.restores.history.topic_events(shard.clone(), &self.topic, period).await?;
+            self.lacks_events |= complete_since > self.as_of;
             self.events.insert(shard.id(), events);
         }
         Ok(self.events[&shard.id()].iter().filter(|event| event.name == stream.name).cloned().collect())
@@ -413,15 +428,15 @@ impl StreamQuery for EmptyPlan<'_> {
     }
 }
 
-/// The journal's events of a name, newest first.
+/// The journal's events of a name, newest first, and the time of the last event that it has evicted.
 struct EventsOf<'a>(&'a StreamRef);
 
 impl StreamQuery for EventsOf<'_> {
-    type Response = Vec<Event>;
+    type Response = (Vec<Event>, Option<HybridTime>);
 
     fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
         let is_own = |event: &&Event| event.name == self.0.name && event.tenant == self.0.tenant;
-        state.journal().events().filter(is_own).cloned().collect()
+        (state.journal().events().filter(is_own).cloned().collect(), state.journal().evicted())
     }
 }
 
@@ -521,7 +536,16 @@ pub(super) async fn before_swaps(
     }
     let mut time = source.time;
     for shard in restores.local.shards.route_data_shards() {
-        let events = restores.history.topic_events(shard, topic, job.started).await?;
+        let (events, complete_since) =
+            restores.history.topic_events(shard, topic, job.started..=source.time).await?;
+        if complete_since > job.started {
+            let message = format!(
+                "topic {topic} was being restored at that time, and the history lacks the steps of that restore; choose a time before its \
+                 start at {}, or after its end",
+                rfc3339(job.started)
+            );
+            return Err(Error::new(Code::NotCovered, message));
+        }
         let swaps = events.iter().filter(|event| {
             event.time > job.started && matches!(event.change, Change::Restored(_) | Change::Deleted)
         });

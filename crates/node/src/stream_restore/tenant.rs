@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::StreamRestores;
 use super::plan::{Source, check_tenant, name_taken};
 use super::planner::{Detail, before_swaps};
-use crate::query::stream::LiveId;
+use crate::query::StreamQuery as _;
+use crate::query::stream::TopicOf;
 use crate::stream_history::NameFilter;
 
 /// A page ends after this many streams, or after this time.
@@ -148,6 +149,7 @@ async fn find_missing(
             .or_insert(Origin::BeforeDeletion(event.just_before));
     }
     let Some(time) = request.as_of else { return Ok(deleted) };
+    let lacks_deletions = deletions.complete_since > Some(time);
     let mut missing = BTreeMap::new();
     for shard in restores.local.shards.route_data_shards() {
         let selection = Selection::Tenant(tenant.clone());
@@ -157,8 +159,11 @@ async fn find_missing(
         };
         let present = restores.states().known(shard, selection).await?;
         let is_missing = |name: &StreamName| {
-            deleted.contains_key(name)
-                || present.query(&StreamRef { tenant: tenant.clone(), name: name.clone() }, LiveId).is_none()
+            let stream = StreamRef { tenant: tenant.clone(), name: name.clone() };
+            let Some(live) = present.query(&stream, TopicOf) else { return true };
+            let is_another =
+                || TopicOf.evaluate(&source.state, &stream).is_some_and(|past| past.id != live.id);
+            deleted.contains_key(name) || (lacks_deletions && is_another())
         };
         let past = source
             .state

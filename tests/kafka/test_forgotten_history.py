@@ -1,0 +1,107 @@
+"""Restores after so many later events that a shard's journal, or its whole history, has forgotten the one that they concern."""
+
+import re
+
+import pytest
+from batches import batch
+from node import Node
+from processes import CommandError
+from raw import EARLIEST, RawClient
+from test_compaction import now
+from test_disk_loss import shard_of, stream_in_shard
+
+pytestmark = pytest.mark.slow
+
+PARTITIONS = range(4)
+JOURNAL_EVENTS, HISTORY_EVENTS = 1000, 33_000
+
+
+@pytest.fixture
+def node(tmp_path):
+    with Node(tmp_path, {"cluster.shards": 2}) as node:
+        yield node
+
+
+@pytest.fixture
+def client(node):
+    with RawClient(node.kafka) as client:
+        yield client
+
+
+def flood(node, events):
+    """Adds this many events to each shard, in another tenant."""
+    node.ctl("tenant", "create", "noise")
+    for _ in range(events // 512 + 1):
+        node.ctl("--tenant", "noise", "stream", "create", "wide", "--partitions", "1024")
+        node.ctl("--tenant", "noise", "stream", "delete", "wide")
+        # The history is read from past states, which would otherwise replay the whole log.
+        node.ctl("archive", "snapshot")
+
+
+def fill(client, topic, value):
+    for index in PARTITIONS:
+        client.produce(topic, batch([value]), index)
+
+
+def test_restores_of_times_before_the_history(node, client):
+    for topic in "replaced", "deleted", "recreated":
+        client.create(topic, len(PARTITIONS))
+        fill(client, topic, "first")
+    good = now()
+    for topic in "replaced", "deleted":
+        fill(client, topic, "second")
+    output = node.ctl("stream", "restore", "replaced", "--as-of", good, "--replace", "--yes")
+    [undo] = re.findall(r"duramenctl (stream restore .*)", output)
+    client.delete("deleted")
+    client.delete("recreated")
+    client.create("recreated")
+    flood(node, HISTORY_EVENTS)
+
+    node.ctl(*undo.split(), "--yes")
+    undone = [client.values("replaced", index) for index in PARTITIONS]
+    warnings = node.ctl("--json", "stream", "restore", "deleted", "--as-of", good, "--dry-run")
+    try:
+        skipped = node.ctl("tenant", "restore", "default", "--as-of", good, "--prefix", "recreated", "--yes")
+    except CommandError as error:
+        skipped = str(error)
+    assert (undone, "may omit" in warnings, "exit code 1" in skipped) == ([["first", "second"]] * len(PARTITIONS), True, True), skipped
+
+
+def test_tenant_restore_warns_of_omitted_records_after_the_journal_has_moved_on(node, client):
+    for topic, count in ("stream", 1), ("topic", len(PARTITIONS)):
+        client.create(topic, count)
+    good = now()
+    for topic in "stream", "topic":
+        client.produce(topic, batch(["omitted"]))
+        client.delete(topic)
+    flood(node, JOURNAL_EVENTS)
+    warnings = node.ctl_json("tenant", "restore", "default", "--as-of", good, "--yes")[0]["warnings"]
+    assert sorted(warning.split(":")[0] for warning in warnings if "omit" in warning) == ["stream", "topic"], warnings
+
+
+def test_untrim_needs_a_time_if_one_shard_has_forgotten_the_trim(node, client, topic):
+    client.create(topic, 2)
+    for index in 0, 1:
+        client.produce(topic, batch(["trimmed"]), index)
+    for index in 0, 1:
+        client.trim(topic, 1, index)
+    neighbour = stream_in_shard(node, shard_of(node, topic))
+    for number in range(HISTORY_EVENTS + JOURNAL_EVENTS):
+        client.configure(neighbour, {"retention.ms": str(10**9 + number)})
+    with pytest.raises(CommandError, match="give the time"):
+        node.ctl("stream", "restore", topic, "--untrim")
+    assert [client.offset(topic, EARLIEST, index) for index in (0, 1)] == [1, 1]
+
+
+def test_stopped_group_starts_the_partitions_of_a_cancelled_undelete_at_zero(node, client, topic, group):
+    client.create(topic, len(PARTITIONS))
+    for _ in range(20):
+        client.produce(topic, batch(["x" * 500_000]))
+    client.delete(topic)
+    node.append(topic, ["new"])
+    client.commit(group, topic, 1)
+    node.ctl("stream", "restore", topic, "--keep-new", "--rate", "64KiB", "--no-wait")
+    node.ctl("stream", "restore", topic, "--cancel")
+    client.produce(topic, batch(["later"]), 3)
+    flood(node, JOURNAL_EVENTS)
+    assert [offset for offset, _ in client.committed(group).values()] == [1, 0, 0, 0]
