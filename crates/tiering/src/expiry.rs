@@ -155,8 +155,11 @@ pub(crate) async fn run(
     }
     let lost = AcceptedLosses::new(store, last.as_ref(), options.lost).await?;
     let mut inventory = Inventory::take(store, last.as_ref(), lost).await?;
-    let floor = horizon::next(store, last.as_ref(), &inventory, options, trigger, erase).await?;
+    let mut floor = horizon::next(store, last.as_ref(), &inventory, options, trigger, erase).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
+    if last.is_none() && survey.has_expired {
+        replace_lost_horizons(&mut floor, &survey)?;
+    }
     let was_hosted = last.iter().flat_map(|last| &last.merging).any(|merging| merging.hosted);
     // The first run with a window counts as the first run.
     let last = last.filter(Floor::has_window);
@@ -193,6 +196,22 @@ pub(crate) async fn run(
         inventory,
         notes,
     })
+}
+
+/// Keeps the first horizon after all were lost from promising times that have expired, because instant restores rely on it.
+fn replace_lost_horizons(floor: &mut Floor, survey: &Survey) -> Result<()> {
+    match &mut floor.merging {
+        Some(merging) => merging.horizons_replaced = Some(floor.written),
+        None if survey.needs_expired => {
+            return Err(Error::Usage(format!(
+                "{} is empty, and this retention window reaches back to segments that have already expired; put the horizons back, \
+                 or set a shorter --window or a later --floor, and lengthen the window afterwards",
+                paths::FLOORS
+            )));
+        }
+        None => {}
+    }
+    Ok(())
 }
 
 /// Without its horizons, a merged archive seems to have lost every swept segment, and an operator might accept that loss.

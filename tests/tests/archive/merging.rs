@@ -463,15 +463,40 @@ fn rebuild_recovers_from_lost_bases_and_horizons() -> Result<()> {
 
 #[test]
 fn instant_restore_is_rejected_after_a_rebuild_without_the_window() -> Result<()> {
-    reject_restore_without_the_window(|maintainer| maintainer.run().map(drop))
+    let (site, mut node) = lose_horizons(|maintainer| maintainer.run().map(drop))?;
+    node.start_again()?;
+    reject_undelete(&node)?;
+    site.archiver("expire --window 30d --delete")?.run()?;
+    reject_undelete(&node)?;
+    write(&node, 5, 10)?;
+    ctl(&node, "stream delete ledger")?;
+    ctl(&node, "stream restore ledger").map(drop)
 }
 
 #[test]
 fn instant_restore_is_rejected_after_an_unmerged_archive_has_lost_its_horizons() -> Result<()> {
-    reject_restore_without_the_window(Maintainer::run_without_merging)
+    let (site, mut node) = lose_horizons(Maintainer::run_without_merging)?;
+    site.archiver("expire --window 30d --delete")?.fail(2, &["already expired"])?;
+    node.start_again()?;
+    reject_undelete(&node)?;
+    node.terminate()?;
+    site.maintainer()?.with_window().run_without_merging()
 }
 
-fn reject_restore_without_the_window(run: fn(&Maintainer) -> Result<()>) -> Result<()> {
+#[test]
+fn instant_restore_is_rejected_after_merging_has_replaced_lost_horizons() -> Result<()> {
+    let (site, mut node) = lose_horizons(Maintainer::run_without_merging)?;
+    site.archiver("expire --merge --delete")?.run()?;
+    node.start_again()?;
+    reject_undelete(&node)
+}
+
+fn reject_undelete(node: &NodeProcess) -> Result<()> {
+    Tool::ctl(node)?.line("stream restore ledger").fail(1, &["not_covered", "retention horizons"]).map(drop)
+}
+
+/// Lets the deleted stream `ledger` expire, and returns the stopped node.
+fn lose_horizons(run: fn(&Maintainer) -> Result<()>) -> Result<(Site, NodeProcess)> {
     let site = Site::new()?;
     // At level 3, the node would enable merging in its new archive.
     let mut node = site.settings("node").set("cluster.level", "2").start()?;
@@ -492,8 +517,7 @@ fn reject_restore_without_the_window(run: fn(&Maintainer) -> Result<()>) -> Resu
     (0..6).try_for_each(|_| run(&maintainer))?;
     site.remove("_floors/")?;
     site.archiver("rebuild")?.succeed()?;
-    node.start_again()?;
-    Tool::ctl(&node)?.line("stream restore ledger").fail(1, &["not_covered", "retention window"]).map(drop)
+    Ok((site, node))
 }
 
 #[test]

@@ -36,9 +36,9 @@ pub struct Merging {
     /// Absent until erasure is first used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub erasure: Option<Erasure>,
-    /// Records had expired before all horizons were lost. Until there is a window again, it is unknown which times are retained.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_lost_window: bool,
+    /// When the lost horizons of an archive with expired records were replaced. It is unknown which earlier times are retained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub horizons_replaced: Option<HybridTime>,
 }
 
 /// The state of erasure, which removes every dead batch from the archive.

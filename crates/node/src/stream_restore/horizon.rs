@@ -35,15 +35,13 @@ pub(super) async fn check(restores: &StreamRestores, time: HybridTime) -> Result
         }
         error
     })?;
-    let has_lost_window = match &floor {
-        Some(floor) => {
-            !floor.has_window() && floor.merging.as_ref().is_some_and(|merging| merging.has_lost_window)
-        }
+    let may_have_expired = match &floor {
+        Some(floor) => floor.merging.as_ref().is_some_and(|merging| Some(time) < merging.horizons_replaced),
         None => has_expired_segments(&view).await?,
     };
-    if has_lost_window {
-        let message = "the archive has lost its retention window, so the records may have expired; set the earlier window again with \
-                       `duramen-archiver expire`, but no longer one, or copy the records with a `rate` (--rate)";
+    if may_have_expired {
+        let message = "the archive has lost its retention horizons, so the records of that time may have expired; copy them with a \
+                       `rate` (--rate), which fails if any are missing";
         return Err(Error::new(Code::NotCovered, message));
     }
     check_retains(floor.as_ref(), view.branch(), time)

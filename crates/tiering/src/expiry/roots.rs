@@ -16,12 +16,16 @@ pub(super) struct RetentionRoot {
     needs: Needs,
     /// The reason why the position lies before the horizon, if it does.
     reason: Option<Reason>,
+    /// Whether this is a branch that was written to after the horizon, so that the retention window decides its position.
+    pub is_active: bool,
 }
 
 impl RetentionRoot {
     /// Returns all retention roots of a shard. Roots that would keep a segment regardless of the others come first.
     pub(super) async fn all(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Self>> {
         let mut wanted = branch_positions(inventory, floor, shard);
+        let active = wanted.iter().filter(|(_, branch, _)| inventory.branches[*branch].latest > floor.time);
+        let active = BTreeSet::from_iter(active.map(|(_, branch, cut)| (*branch, *cut)));
         wanted.extend(hold_positions(inventory, floor, shard).await?);
         wanted.sort();
         let mut roots = Vec::new();
@@ -29,7 +33,8 @@ impl RetentionRoot {
         for (reason, branch, cut) in wanted {
             if known.insert((branch, cut)) {
                 let rows = inventory.branches[branch].view.shard(shard).await?;
-                roots.push(Self::of(inventory, branch, rows, cut, reason).await?);
+                let root = Self::of(inventory, branch, rows, cut, reason).await?;
+                roots.push(Self { is_active: active.contains(&(branch, cut)), ..root });
             }
         }
         Ok(roots)
@@ -54,8 +59,9 @@ impl RetentionRoot {
                 rows,
                 needs: Needs::default(),
                 reason: Some(Reason::BrokenBranch { branch: branch.clone() }),
+                is_active: false,
             }),
-            needs => Ok(Self { needs: needs?, rows, reason }),
+            needs => Ok(Self { needs: needs?, rows, reason, is_active: false }),
         }
     }
 

@@ -27,6 +27,9 @@ pub(super) struct Survey {
     /// Retained segments that are older than the horizon, by reason. `within` counts those that are newer.
     pub stays: BTreeMap<Reason, Amount>,
     pub within: Amount,
+    /// Whether expiry has deleted a segment, and whether an active branch needs such a segment from the horizon onwards.
+    pub has_expired: bool,
+    pub needs_expired: bool,
     problems: Vec<String>,
     /// In a repeated survey, the segments that were due in the first one.
     deletable: Option<HashSet<ObjectKey>>,
@@ -97,6 +100,11 @@ impl Survey {
             match kept {
                 None if must_be_there && root().is_none() => {
                     (changed, due) = (true, Some(floor.age_seconds + DELETION_DELAY.as_secs()))
+                }
+                None if !must_be_there => {
+                    self.has_expired = true;
+                    self.needs_expired |=
+                        roots.iter().any(|root| root.is_active && root.keeps(&seen).is_some());
                 }
                 None => {}
                 Some(Some(_)) if row.last_time > floor.time => self.within.add(row),

@@ -141,7 +141,7 @@ async fn replacement_horizon(store: &Store, views: &[BranchView]) -> Result<Floo
             }
         }
     }
-    floor.merging.get_or_insert_default().has_lost_window = has_expired;
+    floor.merging.get_or_insert_default().horizons_replaced = has_expired.then_some(floor.written);
     Ok(floor)
 }
 
