@@ -146,6 +146,33 @@ def test_partial_deletion_is_undone_by_the_suggested_command(node, client, topic
     wait_until_equal(lambda: [client.values(topic, index) for index in range(PARTITIONS)], values)
 
 
+def evict_events(node, client, shard, events=1000):
+    """Pushes the earlier events out of the shard's journal."""
+    neighbour = stream_in_shard(node, shard)
+    for number in range(events):
+        client.configure(neighbour, {"retention.ms": str(10**9 + number)})
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_partial_deletion_is_reported_after_the_journal_has_evicted_it(node, client, topic, is_recreated):
+    filled_topic(client, topic)
+    shard = shard_of(node, topic)
+    node.ctl("archive", "flush")
+    client.delete(topic)
+    if is_recreated:
+        client.create(topic, PARTITIONS)
+    evict_events(node, client, shard)
+    archive_shard(node, shard)
+    assert 2 in lose_disk(node)["outdated"]["partitions"]
+    # The manual's remedy.
+    assert "deleted" in node.ctl("stream", "history", topic)
+    if not is_recreated:
+        client.create(topic, PARTITIONS)
+    client.delete(topic)
+    client.create(topic, PARTITIONS)
+    assert client.values(topic, 2) == []
+
+
 def last_restore_state(node, topic):
     return node.ctl_json("stream", "restore", topic, "--status")[0]["state"]
 
@@ -159,10 +186,7 @@ def test_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client, t
     node.ctl("archive", "flush")
     node.ctl("stream", "restore", topic, "--cancel")
     client.produce(topic, batch(["later"]), 2)
-    neighbour = stream_in_shard(node, shard_of(node, f"{topic}~2"))
-    # These changes push the cancellation out of the shard's journal.
-    for number in range(later_events):
-        client.configure(neighbour, {"retention.ms": str(10**9 + number)})
+    evict_events(node, client, shard_of(node, f"{topic}~2"), later_events)
     archive_shard(node, shard_of(node, f"{topic}~2"))
     lose_disk(node)
     wait_until_equal(lambda: last_restore_state(node, topic), "cancelled")

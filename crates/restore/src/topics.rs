@@ -83,6 +83,10 @@ fn describe(found: Disagreement) -> TopicDisagreement {
         DisagreementKind::NotCreated => {
             "The cluster creates empty partitions; any records that they had are lost".to_owned()
         }
+        DisagreementKind::Outdated => format!(
+            "These records stay. Find the event with `duramenctl stream history {topic} --tenant {tenant}`, and repeat it if it is a \
+             deletion or a restore"
+        ),
         _ => "Check its history".to_owned(),
     };
     let (kind, problem) = kind.describe();

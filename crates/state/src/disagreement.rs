@@ -38,6 +38,8 @@ pub enum DisagreementKind {
     NotDeleted(HybridTime),
     /// The shards of the partitions end before their creation.
     NotCreated,
+    /// Partition 0 was deleted, restored or changed, but the partitions were not. Its shard's journal has evicted that event.
+    Outdated,
 }
 
 impl DisagreementKind {
@@ -57,6 +59,7 @@ impl DisagreementKind {
             }
             Self::NotDeleted(_) => ("not_deleted", "the topic's deletion is missing in"),
             Self::NotCreated => ("not_created", "the log ends before the creation of"),
+            Self::Outdated => ("outdated", "a deletion, restore or change of the topic is missing in"),
         }
     }
 }
@@ -120,7 +123,8 @@ fn check_partition(
 ) -> Option<DisagreementKind> {
     let tenant = &stream.tenant;
     let name = stream.name.topic();
-    let live = first.find(tenant, &name).map(|(id, live)| first.kafka.topics.of(id, live));
+    let found = first.find(tenant, &name);
+    let live = found.map(|(id, live)| first.kafka.topics.of(id, live));
     if live.as_ref().is_some_and(|live| live.version == topic.version) {
         return None;
     }
@@ -131,12 +135,19 @@ fn check_partition(
     let is_forgotten = first.journal.evicted() >= Some(topic.version);
     let is_deleted = first.journal.has_deleted_version(tenant, &name, topic.version);
     if is_decided || is_forgotten || is_deleted || first.journal.has_version(tenant, &name, topic.version) {
-        let is_handled = job.is_some()
-            || live.is_some_and(|live| live.id == topic.id)
-            || first.kafka.topics.tombstones().contains_key(&(tenant.clone(), name.clone()));
-        let deletion = first.journal.last_deletion(tenant, &name)?;
-        return (!is_handled && deletion.time > topic.version)
-            .then_some(DisagreementKind::NotDeleted(deletion.time));
+        if job.is_some() || first.kafka.topics.tombstones().contains_key(&(tenant.clone(), name.clone())) {
+            return None;
+        }
+        let is_same_topic = live.as_ref().is_some_and(|live| live.id == topic.id);
+        if let Some(deletion) =
+            first.journal.last_deletion(tenant, &name).filter(|event| event.time > topic.version)
+        {
+            return (!is_same_topic).then_some(DisagreementKind::NotDeleted(deletion.time));
+        }
+        // `check_expected` reports a restore that the journal still has, and the reconciler applies a change.
+        let is_explained = found.is_some_and(|(id, _)| first.journal.restore_of(id).is_some())
+            || (is_same_topic && live.is_some_and(|live| first.journal.evicted() < Some(live.version)));
+        return (is_forgotten && !is_explained).then_some(DisagreementKind::Outdated);
     }
     let restore = own.journal.restore_of(id).filter(|job| job.spec.source_name == job.spec.name);
     let is_lost = |job: &&Restore| {
