@@ -93,6 +93,22 @@ def test_untrim_needs_a_time_if_one_shard_has_forgotten_the_trim(node, client, t
     assert [client.offset(topic, EARLIEST, index) for index in (0, 1)] == [1, 1]
 
 
+def test_consumer_of_a_discarded_topic_is_sent_to_the_first_restored_offset(node, client, topic):
+    """An earlier offset is out of range, so `auto.offset.reset=latest` would skip the restored records."""
+    client.create(topic)
+    client.produce(topic, batch(["trimmed", "trimmed", "kept"]))
+    client.trim(topic, 2)
+    good = now()
+    client.delete(topic)
+    client.create(topic)
+    client.produce(topic, batch(["discarded"] * 5))
+    epoch = client.epoch(topic)
+    node.ctl("stream", "restore", topic, "--as-of", good, "--replace", "--yes")
+    assert client.end_of_epoch(topic, epoch) == 2
+    flood(node, JOURNAL_EVENTS)
+    assert client.end_of_epoch(topic, epoch) == 2
+
+
 def test_stopped_group_starts_the_partitions_of_a_cancelled_undelete_at_zero(node, client, topic, group):
     client.create(topic, len(PARTITIONS))
     for _ in range(20):

@@ -123,6 +123,13 @@ impl Journal {
         self.events().filter(|event| event.stream == stream).find_map(Event::restored)
     }
 
+    /// Whether the creation or restore that has produced this stream may have been evicted.
+    pub fn has_evicted_origin(&self, stream: StreamId) -> bool {
+        let mut own = self.events().filter(|event| event.stream == stream);
+        self.evicted.is_some()
+            && !own.any(|event| matches!(event.change, Change::Created(_) | Change::Restored(_)))
+    }
+
     pub fn last_deletion(&self, tenant: &TenantName, name: &StreamName) -> Option<&Event> {
         self.events().find(|event| {
             matches!(event.change, Change::Deleted) && event.name == *name && event.tenant == *tenant

@@ -81,6 +81,10 @@ impl Located {
             return (known, end);
         }
         let state = self.state.get();
+        // The stream may come from a restore that the journal has evicted.
+        if state.journal().has_evicted_origin(self.id) {
+            return (known, self.first);
+        }
         let restore = state.journal().restore_of(self.id).filter(|job| !job.spec.keeps_positions());
         (known, restore.map_or(end, |job| end.max(job.spec.first)))
     }
