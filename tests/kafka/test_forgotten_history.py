@@ -2,13 +2,18 @@
 
 import re
 
+import codes
 import pytest
-from batches import batch
+from batches import batch, numbered
+from codes import rejected
+from member import StaticMember
 from node import Node
+from placed import PlacedCluster, retry
 from processes import CommandError
 from raw import EARLIEST, RawClient
 from test_compaction import now
 from test_disk_loss import shard_of, stream_in_shard
+from test_setting_changes import majority_of_another_shard
 
 pytestmark = pytest.mark.slow
 
@@ -107,6 +112,24 @@ def test_consumer_of_a_discarded_topic_is_sent_to_the_first_restored_offset(node
     assert client.end_of_epoch(topic, epoch) == 2
     flood(node, JOURNAL_EVENTS)
     assert client.end_of_epoch(topic, epoch) == 2
+
+
+def test_members_rejoin_if_their_topic_was_replaced_while_their_shard_was_down(tmp_path, topic):
+    with PlacedCluster(tmp_path, {"cluster.lease": "2s", "cluster.replace_after": "30m"}) as cluster, RawClient(cluster.kafka) as client:
+        cluster.start(cluster.nodes)
+        lost = majority_of_another_shard(cluster, retry(cluster.nodes[0], "stream", "create", topic)["shard"])
+        members = [StaticMember(client, group, topic) for group in numbered("group", 24)]
+        for node in lost:
+            node.kill()
+        gateway = cluster.running()[0]
+        retry(gateway, "stream", "delete", topic)
+        retry(gateway, "stream", "create", topic)
+        for number in range(JOURNAL_EVENTS):
+            client.configure(topic, {"retention.ms": str(10**9 + number)})
+        cluster.start(lost)
+        for member in members:
+            with rejected(codes.UNKNOWN_MEMBER_ID):
+                member.heartbeat()
 
 
 def test_stopped_group_starts_the_partitions_of_a_cancelled_undelete_at_zero(node, client, topic, group):

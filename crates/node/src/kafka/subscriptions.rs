@@ -137,7 +137,15 @@ impl StreamQuery for EndedPositions {
     type Response = bool;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
-        let mut later = state.journal().events().take_while(|event| event.time >= self.since);
+        let journal = state.journal();
+        let current = state.stream_id(&stream.tenant, &stream.name).and_then(|id| state.stream(id));
+        // Without the events, a younger stream may have replaced the one that the members know.
+        if journal.evicted() >= Some(self.since)
+            && current.is_some_and(|current| current.created >= self.since)
+        {
+            return true;
+        }
+        let mut later = journal.events().take_while(|event| event.time >= self.since);
         later.any(|event| event.name == stream.name && event.tenant == stream.tenant && ends_positions(event))
     }
 }
