@@ -198,7 +198,7 @@ async fn write(
         states,
         view: &view,
         plan: &plan,
-        topics: Topics::default(),
+        topics: Box::pin(Topics::new(&view, &plan, streams)).await?,
         observer: settings.observer,
         before_period,
         earlier: before_period.map(|time| EarlierStates::new(&view, time)),
@@ -380,7 +380,7 @@ impl Export<'_> {
         }
         let owner = state.kafka().topics.get(id).map(|topic| topic.id);
         let partition = match self.topics.get_mut(&stream.tenant, &name) {
-            Some(topic) if owner == Some(topic.id) && index < topic.partitions => {
+            Some(topic) if index == 0 || (owner == Some(topic.id) && index < topic.partitions) => {
                 topic.line.take().map_or(Ok(()), |line| out.topic(line)).map_err(Error::Output)?;
                 Some(index)
             }

@@ -33,6 +33,11 @@ pub async fn topic_disagreements(view: &BranchView, plan: &Plan) -> Result<Vec<T
     if plan.consistent {
         return Ok(Vec::new());
     }
+    Ok(compare(&data_states(view, plan).await?))
+}
+
+/// The states of all data shards at the plan's position, in order. Those from before topics existed are empty.
+pub(crate) async fn data_states(view: &BranchView, plan: &Plan) -> Result<Vec<ShardState>> {
     let history = plan::history(view);
     let mut states = Vec::new();
     for planned in plan.shards.iter().filter(|planned| planned.shard != ShardId::META) {
@@ -41,7 +46,7 @@ pub async fn topic_disagreements(view: &BranchView, plan: &Plan) -> Result<Vec<T
             false => ShardState::new(planned.shard),
         });
     }
-    Ok(compare(&states))
+    Ok(states)
 }
 
 /// `states` are those of all data shards, in order.
@@ -64,7 +69,7 @@ fn describe_unlisted(group: GroupId, topic: StreamName, partitions: Vec<u32>) ->
     TopicDisagreement { tenant, topic, kind: "not_in_group", partitions, records: 0, message }
 }
 
-fn describe(found: Disagreement) -> TopicDisagreement {
+pub(crate) fn describe(found: Disagreement) -> TopicDisagreement {
     let Disagreement { tenant, topic, kind, partitions, records, .. } = found;
     let restore = format!("duramenctl stream restore {topic} --tenant {tenant}");
     let roll_back =
