@@ -94,7 +94,7 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
             wait(client, [&mut plan.restore].into_iter().chain(&mut plan.rescued).collect(), to).await?;
         }
     }
-    print::outcome(&plan, &Counts::of_plan(client, &plan, to).await, &args.common, to)?;
+    print::outcome(&plan, &Counts::of_plan(client, &plan, to).await, args, to)?;
     [&plan.restore].into_iter().chain(&plan.rescued).try_for_each(|restore| check_state(restore, to))
 }
 

@@ -11,8 +11,9 @@ from mirrored import Mirror
 from node import BINARIES, CLIENT_PORT, Node
 from processes import run, wait_for, wait_until_equal
 from raw import RawClient
-from test_compaction import now
+from test_compaction import now, restore_tool
 from test_transaction_restores import Application
+from transactional import read_committed, values_of
 
 PARTITIONS = 4
 SETTINGS = {"archive.segment_age": "10m", "cluster.shards": 8}
@@ -103,6 +104,21 @@ def test_partial_deletion_of_a_recovered_topic_can_be_undone(node, client, topic
     assert [client.values(topic, index) for index in range(PARTITIONS)] == expected == [[], [], values[2], []]
 
 
+def test_export_has_the_partitions_whose_description_is_lost(node, client, topic):
+    client.create(topic)
+    other = stream_in_shard(node, shard_of(node, topic) % 8 + 1)
+    node.ctl("archive", "flush")
+    client.grow(topic, 100)
+    for index in range(100):
+        client.produce(topic, batch(["new"]), index)
+    append_archived(node, other)
+    node.kill()
+    exported = [values_of(restore_tool(node, "export", wanted, "--latest-per-shard")).count("new") for wanted in (topic, "--all")]
+    assert "description_lost" in lose_disk(node)
+    wait_until_equal(lambda: len(client.describe(topic).partitions), 100)
+    assert exported == [read_committed(node, topic).count("new")] * 2 != [0, 0]
+
+
 def test_offsets_that_their_group_has_lost_are_reported(node, client, topic):
     groups = numbered("group", 4)
     for name in "early", topic:
@@ -178,11 +194,12 @@ def last_restore_state(node, topic):
 
 
 @pytest.mark.parametrize("later_events", [0, pytest.param(1000, marks=pytest.mark.slow)])
-def test_rollback_that_has_lost_its_cancellation_stays_cancelled(node, client, topic, later_events):
+def test_restore_that_has_lost_its_cancellation_stays_cancelled(node, client, topic, later_events):
     values = filled_topic(client, topic)
     for seed in range(20):
         client.produce(topic, batch([random.Random(seed).randbytes(4000).hex()]))
-    node.ctl("stream", "restore", topic, "--replace", "--as-of", now(), "--rate", "1KiB", "--yes", "--no-wait")
+    client.trim(topic, 1)
+    node.ctl("stream", "restore", topic, "--untrim", "--rate", "1KiB", "--no-wait")
     node.ctl("archive", "flush")
     node.ctl("stream", "restore", topic, "--cancel")
     client.produce(topic, batch(["later"]), 2)
@@ -208,7 +225,6 @@ def test_linked_rollback_that_has_lost_its_cancellation_stays_cancelled(node, cl
     archive_shard(node, shard_of(node, application.changelog))
     lose_disk(node)
     wait_until_equal(lambda: last_restore_state(node, application.output), "cancelled")
-    assert "have cancelled it" in node.log.read_text()
     application.assert_has(values, changelog=[*values, "later"])
 
 

@@ -1,15 +1,16 @@
 """Restores after so many later events that a shard's journal, or its whole history, has forgotten the one that they concern."""
 
 import re
+import subprocess
 
 import codes
 import pytest
 from batches import batch, numbered
 from codes import rejected
 from member import StaticMember
-from node import Node
+from node import BINARIES, CLIENT_PORT, Node
 from placed import PlacedCluster, retry
-from processes import CommandError
+from processes import ENVIRONMENT, CommandError
 from raw import EARLIEST, RawClient
 from test_compaction import now
 from test_disk_loss import shard_of, stream_in_shard
@@ -84,18 +85,27 @@ def test_tenant_restore_warns_of_omitted_records_after_the_journal_has_moved_on(
     assert sorted(warning.split(":")[0] for warning in warnings if "omit" in warning) == ["stream", "topic"], warnings
 
 
-def test_untrim_needs_a_time_if_one_shard_has_forgotten_the_trim(node, client, topic):
+def test_restores_without_a_time_if_one_shard_has_forgotten_the_event(node, client, topic):
     client.create(topic, 2)
+    neighbour = stream_in_shard(node, shard_of(node, topic))
+    since = now()
+    # Only further partitions of this topic are in the shard that forgets. They may have got records after the deletion of partition 0.
+    deleted = stream_in_shard(node, 3 - shard_of(node, topic))
+    client.grow(deleted, len(PARTITIONS))
+    client.delete(deleted)
     for index in 0, 1:
         client.produce(topic, batch(["trimmed"]), index)
     for index in 0, 1:
         client.trim(topic, 1, index)
-    neighbour = stream_in_shard(node, shard_of(node, topic))
     for number in range(HISTORY_EVENTS + JOURNAL_EVENTS):
         client.configure(neighbour, {"retention.ms": str(10**9 + number)})
     with pytest.raises(CommandError, match="give the time"):
         node.ctl("stream", "restore", topic, "--untrim")
     assert [client.offset(topic, EARLIEST, index) for index in (0, 1)] == [1, 1]
+    assert "may omit" in node.ctl("stream", "restore", deleted)
+    command = [BINARIES / "duramenctl", "--endpoint", f"{node.host}:{CLIENT_PORT}", "--json", "tenant", "restore", "default"]
+    result = subprocess.run([*command, "--deleted-since", since], env=ENVIRONMENT, capture_output=True, text=True, check=True)
+    assert (result.stdout, "history starts" in result.stderr) == ("", True)
 
 
 def test_consumer_of_a_discarded_topic_is_sent_to_the_first_restored_offset(node, client, topic):

@@ -14,6 +14,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamEvent, StreamEvents, StreamRef, StreamRestore, Timeline};
 use duramen_state::{Change, Event, Restore, Selection};
 use duramen_types::kafka::{RestoreTotals, Topic};
+use duramen_types::transaction::RollbackRole;
 use duramen_types::{
     FeatureLevel, HybridTime, Offset, RestoreSpec, RestoreState, StreamEventKind, StreamId, StreamName,
     TenantName,
@@ -69,9 +70,11 @@ impl StreamHistory {
         let mut seen = BTreeSet::new();
         let mut listed = 0;
         let mut start = HybridTime::ZERO;
+        let mut members = Vec::new();
         let visit = |event: &Event| {
             // An older state has an earlier version of a merged trim.
             if event.name == stream.name && seen.insert(event.began()) {
+                members.extend(linked_root(event).map(|root| (events.len(), root)));
                 events.push(describe_event(event));
                 listed += usize::from(event.time < before);
             }
@@ -83,6 +86,15 @@ impl StreamHistory {
         };
         let shard = self.local.shards.route_stream(stream);
         let mut since = self.walk(shard, &stream.tenant, select_stream(stream), ALL_TIMES, visit).await?;
+        for (position, (name, job)) in members {
+            let root = StreamRef { tenant: stream.tenant.clone(), name };
+            let decision = |event: StreamEvent| {
+                (event.id == job && event.kind == StreamEventKind::Restored).then_some(event.just_before)
+            };
+            if let Some(time) = Box::pin(self.find(&root, decision)).await? {
+                events[position].just_before = time;
+            }
+        }
         let live = self.cluster.states().query(stream, TopicOf).await?;
         if may_have_had_partitions(live, stream, &events) {
             for shard in self.local.shards.route_data_shards() {
@@ -132,6 +144,7 @@ impl StreamHistory {
         let mut timeline = Timeline::default();
         timeline.now = self.local.clock.cluster_time();
         timeline.earliest = timeline.now.before(self.local.settings.recovery_window);
+        let mut members = Vec::new();
         for state in states {
             let journal = state.get().journal().clone();
             let selected = journal.events().filter(|event| {
@@ -140,11 +153,20 @@ impl StreamHistory {
                     && event.tenant == *tenant
                     && names(&event.name)
             });
-            timeline.events.extend(selected.map(describe_event));
+            for event in selected {
+                members.extend(linked_root(event).map(|root| (timeline.events.len(), root)));
+                timeline.events.push(describe_event(event));
+            }
 
             // A shard has no journal before the cluster is finalized.
             let missing = journal.opened().map_or(Some(timeline.now), |_| journal.evicted());
             timeline.complete_since = timeline.complete_since.max(missing);
+        }
+        for (position, (name, job)) in members {
+            let mut restores = timeline.events.iter().filter(|event| event.kind == StreamEventKind::Restored);
+            if let Some(root) = restores.find(|event| event.id == job && event.stream == name) {
+                timeline.events[position].just_before = root.just_before;
+            }
         }
         partitions::share_times(&mut timeline.events);
         timeline.events.sort_by_key(|event| Reverse(event.time));
@@ -271,6 +293,14 @@ impl StreamHistory {
 /// The last log time before `time`.
 pub(crate) fn just_before(time: HybridTime) -> HybridTime {
     time.before(Duration::from_micros(1))
+}
+
+/// The topic and the job that have decided the rollback of this linked topic. Reads of the past see it from that decision on.
+fn linked_root(event: &Event) -> Option<(StreamName, StreamId)> {
+    match &event.restored()?.spec.extension.role {
+        Some(RollbackRole::Member { root, job }) => Some((root.clone(), *job)),
+        _ => None,
+    }
 }
 
 /// A deletion doesn't record the partition count, so any deleted name may have been a topic.

@@ -127,9 +127,13 @@ impl StreamRestores {
         let request = &mut request.clone();
         request.linked &= rollback.has_others();
         let existed = self.exists(&request.stream).await?;
+        // A client may create the topic again, or change its settings, while the restore is planned.
+        let is_outdated = |error: &Error| {
+            error.code == Code::ConfigChanged
+                || (error.code == Code::StreamExists && request.keep_new && !existed)
+        };
         let mut effects = match self.start(request, &source, Detail::Full, rollback.role.clone()).await {
-            // A client has created the topic again while the restore was planned.
-            Err(error) if error.code == Code::StreamExists && request.keep_new && !existed => {
+            Err(error) if is_outdated(&error) => {
                 self.start(request, &source, Detail::Full, rollback.role.clone()).await?
             }
             started => started?,
@@ -311,6 +315,7 @@ impl StreamRestores {
             }
             Box::pin(horizon::check(self, source.time)).await?;
         }
+        Box::pin(planner.refresh_consumers(&mut plan)).await?;
         let partitions = Partitions::of(self, &plan.spec);
         let id = self.catalog.change(&target, ControlOp::Restore(plan.into_op())).await?.created_id();
         if let Some(mut partitions) = partitions {

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use duramen_types::transaction::RollbackRole;
 use duramen_types::{
     FeatureLevel, HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName, TenantName,
 };
@@ -55,12 +54,9 @@ impl Event {
         match &self.change {
             Change::Trimmed { since, .. } => *since,
             // Reads of the past see the whole rollback from its decision on.
-            Change::Restored(job) => match &job.spec.extension.role {
-                Some(RollbackRole::Root(rollback)) => match rollback.decided {
-                    Some(decided) => decided,
-                    None => self.time,
-                },
-                _ => self.time,
+            Change::Restored(job) => match job.spec.extension.decided {
+                Some(decided) => decided,
+                None => self.time,
             },
             _ => self.time,
         }

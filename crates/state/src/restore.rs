@@ -10,15 +10,16 @@ mod instant;
 use std::collections::BTreeMap;
 
 use duramen_types::kafka::TopicId;
-use duramen_types::transaction::RollbackRole;
+use duramen_types::transaction::{RollbackRole, TransactionKey};
 use duramen_types::{
     CursorName, FeatureLevel, FencingToken, HybridTime, Index, Offset, RestoreMode, RestoreOp, RestoreSpec,
-    StreamId, StreamName, TenantName,
+    StreamConfig, StreamId, StreamName, TenantName,
 };
 
 use crate::catalog::check_limit;
 use crate::{
-    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Rejection, ShardState, Stream, compaction,
+    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, OpenTransaction, Rejection, ShardState, Stream,
+    compaction,
 };
 
 /// A restore job.
@@ -37,6 +38,18 @@ pub struct Restore {
     pub error: Option<String>,
     /// The fencing token that the swap has created, if any.
     pub new_token: Option<FencingToken>,
+}
+
+impl Restore {
+    /// Whether the restored stream hides records of this transaction, because it was open at the restored time. It must then not commit,
+    /// even if a deletion has since dropped those records from it.
+    pub fn hides(&self, key: TransactionKey, open: &OpenTransaction) -> bool {
+        let RestoreSpec { mode, as_of, extension, .. } = &self.spec;
+        let undecided = extension.aborted.as_ref().zip(extension.first_undecided);
+        *mode != RestoreMode::Copy
+            && open.opened <= *as_of
+            && undecided.is_some_and(|(aborted, first)| aborted.has_recent_from(key.producer, first))
+    }
 }
 
 /// A shard's running restores, and the streams that finished restores have replaced.
@@ -71,6 +84,11 @@ impl Restores {
     pub fn is_discarding(&self, stream: StreamId) -> bool {
         let job = self.of_live(stream).and_then(|copy| self.jobs.get(&copy));
         job.is_some_and(|job| job.spec.mode != RestoreMode::Untrim)
+    }
+
+    /// Whether a job [hides](Restore::hides) records of this transaction.
+    pub fn hide(&self, key: TransactionKey, open: &OpenTransaction) -> bool {
+        self.jobs.values().any(|job| job.hides(key, open))
     }
 
     /// The stream that has replaced this one.
@@ -176,6 +194,9 @@ pub(crate) fn apply(
             if let Some(RollbackRole::Root(rollback)) = &mut job.spec.extension.role {
                 rollback.decided.get_or_insert(time);
             }
+            if job.spec.mode == RestoreMode::Replace && state.level >= FeatureLevel::TOPIC_RECOVERY {
+                job.spec.extension.decided.get_or_insert(time);
+            }
         }
         RestoreOp::Report { copy, error } => {
             state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?.error.clone_from(error);
@@ -198,6 +219,7 @@ fn begin(
     let (live_first, live_tail) =
         expected_live(state, spec)?.map(|live| (live.trimmed, live.next)).unwrap_or_default();
     check_limit(state.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
+    check_kept_settings(state, spec)?;
     let mut spec = spec.clone();
     bind_to_topic(state, &mut spec, time)?;
     if spec.mode == RestoreMode::Untrim {
@@ -226,6 +248,24 @@ fn keep_announced_partitions(state: &mut ShardState, spec: &RestoreSpec, time: H
     parent.zip(live).is_some_and(|(parent, (id, live))| {
         state.kafka.topics.grow(*id, live, parent.topic.config.partitions, time)
     })
+}
+
+/// Fails if the settings that an untrim keeps have changed since its plan. The other partitions get theirs from partition 0.
+fn check_kept_settings(state: &ShardState, spec: &RestoreSpec) -> Result<(), Rejection> {
+    let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
+    let parent = spec.topic.as_ref().filter(|restore| restore.parent.is_none());
+    if let Some(((id, live), restore)) = live.zip(parent)
+        && spec.mode == RestoreMode::Untrim
+        && state.level >= FeatureLevel::TOPIC_RECOVERY
+    {
+        let retention = spec.config.retention.looser(live.config.retention);
+        if spec.config != (StreamConfig { retention, ..live.config.clone() })
+            || state.kafka.topics.of(*id, live).version != restore.topic.version
+        {
+            return Err(Rejection::ConfigChanged(Box::new(live.config.clone())));
+        }
+    }
+    Ok(())
 }
 
 /// Gives the topic of a parent job its version. Fails if the job was planned for an outdated version of the topic.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::Result;
 use super::counts::{Counts, discarded};
 use crate::catalog::{as_of_just_before, suggested, time_json};
-use crate::cli::RestoreArgs;
+use crate::cli::StreamRestoreArgs;
 use crate::connection::Connection;
 use crate::output;
 
@@ -153,7 +153,7 @@ fn cursor_changes(changes: &[&CursorChange]) -> String {
 }
 
 /// Prints what has become of a plan.
-pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &RestoreArgs, to: &Connection) -> Result {
+pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &StreamRestoreArgs, to: &Connection) -> Result {
     let restore = &plan.restore;
     let stream = &plan.restore.stream;
     if to.as_json {
@@ -179,7 +179,7 @@ pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &RestoreArgs, to: &Con
         return output::json(&document);
     }
     match (restore.state, restore.ended) {
-        _ if args.dry_run => output::line(DRY_RUN_NOTICE),
+        _ if args.common.dry_run => output::line(DRY_RUN_NOTICE),
         (RestoreState::Running, _) => output::line(&format!(
             "The restore is running. To see its progress:\n  {}",
             suggested("stream restore", stream, "--status", to)
@@ -191,9 +191,11 @@ pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &RestoreArgs, to: &Con
             }
             let as_of = as_of_just_before(ended);
             let linked = if is_linked(plan) { " --linked" } else { "" };
-            let undo = suggested("stream restore", stream, &format!("{as_of} --replace{linked}"), to);
+            let cursors = if args.restore_cursors { " --restore-cursors" } else { "" };
+            let undo =
+                suggested("stream restore", stream, &format!("{as_of} --replace{linked}{cursors}"), to);
             if restore.discarded.is_empty() {
-                return if is_linked(plan) {
+                return if is_linked(plan) || args.restore_cursors {
                     output::line(&format!("Within the recovery window, you can undo this restore:\n  {undo}"))
                 } else {
                     Ok(())
@@ -282,8 +284,12 @@ pub fn tenant(all: &TenantRestore, counts: &Counts, as_json: bool) -> Result {
     for skipped in &all.skipped {
         output::line(&format!("skipped {}: {}", skipped.stream, output::escaped(&skipped.message)))?;
     }
-    all.warnings.iter().for_each(|warning| eprintln!("warning: {}", output::escaped(warning)));
+    print_warnings(all);
     Ok(())
+}
+
+fn print_warnings(all: &TenantRestore) {
+    all.warnings.iter().for_each(|warning| eprintln!("warning: {}", output::escaped(warning)));
 }
 
 /// Scripts expect one line for each stream, so the first line also has the warnings.
@@ -294,6 +300,8 @@ fn tenant_json(all: &TenantRestore, counts: &Counts) -> Result {
     }
     if let Some(first) = lines.first_mut() {
         first["warnings"] = json!(all.warnings);
+    } else {
+        print_warnings(all);
     }
     lines.iter().try_for_each(output::json)
 }

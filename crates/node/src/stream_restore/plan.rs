@@ -46,8 +46,10 @@ pub(super) struct Plan {
     pub(super) undoes_compaction: bool,
     /// A revert omits records that were trimmed after the restored time.
     pub(super) keeps_later_trim: bool,
-    /// The most that the stream can grow to, if an untrim replaces its image with the original records.
+    /// The most that the stream can grow to, if an untrim or a revert replaces its image with the original records.
     pub(super) expanded_bytes: Option<u64>,
+    /// The size limit that was enforced at the restored time.
+    pub(super) past_size_limit: Option<u64>,
     pub(super) finder: PieceFinder,
 }
 
@@ -135,8 +137,8 @@ impl Plan {
         let (past_id, past) =
             find(past_state, &request.stream).ok_or_else(|| missing_at(&request.stream, as_of))?;
         let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
-        let mut topic =
-            restored_topic(request, &past_state.kafka().topics.of(past_id, past), live_topic.as_deref())?;
+        let past_topic = past_state.kafka().topics.of(past_id, past);
+        let mut topic = restored_topic(request, &past_topic, live_topic.as_deref())?;
         let was_compacted = live_topic.as_ref().is_some_and(|live| live.config.is_or_was_compacted());
         if was_compacted && now.level() >= FeatureLevel::COMPACTION {
             topic.topic.config.remember_compaction();
@@ -274,6 +276,7 @@ impl Plan {
             undoes_compaction,
             keeps_later_trim: false,
             expanded_bytes,
+            past_size_limit: past.config.retention.bytes.filter(|_| past_topic.config.allows_deletion()),
             finder,
         })
     }
@@ -323,6 +326,7 @@ impl Plan {
             undoes_compaction: false,
             keeps_later_trim: false,
             expanded_bytes: None,
+            past_size_limit: None,
             finder: PieceFinder::default(),
         })
     }

@@ -133,8 +133,8 @@ impl<'a> Planner<'a> {
             let effects = Effects {
                 plans: &plans,
                 omitted,
-                // Without a time, the restore starts just before the deletion.
-                may_omit: self.lacks_events && request.as_of.is_some(),
+                // Without a time, the restore starts just before the deletion of partition 0. The others were deleted later.
+                may_omit: self.lacks_events && (request.as_of.is_some() || jobs > 1),
                 dropped,
                 rewound: &self.rewound,
                 rescued,
@@ -281,6 +281,12 @@ impl<'a> Planner<'a> {
             plan.align_with(&batch?);
         }
         Ok(())
+    }
+
+    /// Covers the groups that have begun to consume the live topic since the preview. The partitions that are planned later do too.
+    pub(super) async fn refresh_consumers(&mut self, plan: &mut Plan) -> Result<()> {
+        self.groups = None;
+        self.add_new_consumers(plan).await
     }
 
     async fn add_new_consumers(&mut self, plan: &mut Plan) -> Result<()> {
@@ -484,7 +490,7 @@ fn check(plans: &[Plan]) -> Result<()> {
     }
 }
 
-/// Rejects an untrim after which retention by size could trim a key's only value, because the overwritten records count again.
+/// Rejects an untrim or a revert after which retention by size could trim a key's only value, because the overwritten records count again.
 fn check_size_limit(plans: &[Plan]) -> Result<()> {
     let spec = &plans[0].spec;
     let is_enforced = spec.topic.as_ref().is_none_or(|restore| restore.topic.config.allows_deletion());
@@ -531,7 +537,7 @@ pub(super) async fn before_swaps(
     else {
         return Ok(source);
     };
-    if let Some(decided) = job.spec.extension.rollback().and_then(|rollback| rollback.decided) {
+    if let Some(decided) = job.spec.extension.decided {
         return restores.source_at_log_time(topic, just_before(decided)).await;
     }
     let mut time = source.time;

@@ -18,7 +18,17 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
 
 /// The restored stream keeps the live stream's settings, cursors and trim point.
 pub(super) fn convert(plan: &mut Plan, revert: Revert) -> Result<()> {
-    let Plan { spec, live, events, cursors, keeps_later_trim, .. } = plan;
+    let Plan {
+        spec,
+        live,
+        events,
+        cursors,
+        keeps_later_trim,
+        live_layout,
+        expanded_bytes,
+        past_size_limit,
+        ..
+    } = plan;
     let Some((id, live)) = spec.live.zip(live.as_ref()) else {
         return Err(rejected(spec, "is deleted; undelete it, or roll it back with `replace` (--replace)"));
     };
@@ -37,6 +47,13 @@ pub(super) fn convert(plan: &mut Plan, revert: Revert) -> Result<()> {
         spec.first = spec.first.max(live.trimmed.min(spec.end));
         *keeps_later_trim = spec.base < spec.first;
         spec.base = spec.first;
+    }
+    // The source met its own size limit, but may exceed one that was chosen for the compacted records.
+    let is_tighter = |limit| past_size_limit.is_none_or(|past| limit < past);
+    if live_layout.gaps_end() > spec.extension.gaps_end.max(spec.first)
+        && live.config.retention.bytes.is_some_and(is_tighter)
+    {
+        *expanded_bytes = Some(spec.bytes);
     }
     let moved = |offset| if offset < spec.end { offset } else { live.next.next() };
     *cursors = live.cursors.iter().map(|(name, cursor)| (name.clone(), moved(cursor.offset))).collect();

@@ -1,6 +1,6 @@
 //! Keeps transactions whole while a restore replaces live topics.
 //!
-//! A restore first waits until its blocked partitions have no open transaction. Their shards abort those.
+//! A restore first waits until no open transaction has records that it discards or hides. The partitions' shards abort those.
 //!
 //! A linked rollback extends the two-phase commit of [`super::topic`] to several topics. The requested topic's job is the root, and the
 //! others are its members. Once all are copied and archived, the root decides. The members then swap their topics in, the root sets the
@@ -135,12 +135,11 @@ impl<'a> RollbackJob<'a> {
 
     /// Whether the topic may be swapped in, as far as transactions are concerned. Once that holds, it does for good.
     pub(super) async fn may_decide(&self) -> Result<bool> {
-        let RestoreSpec { mode, live, topic, extension, .. } = self.spec;
+        let RestoreSpec { mode, topic, extension, .. } = self.spec;
         let is_undecided_parent =
             topic.as_ref().is_some_and(|topic| topic.parent.is_none() && topic.decided.is_none());
-        let discards = *mode == RestoreMode::Replace || (*mode != RestoreMode::Untrim && live.is_some());
         if !is_undecided_parent
-            || !discards
+            || matches!(mode, RestoreMode::Untrim | RestoreMode::Copy)
             || self.restores.local.shards.meta().view.level() < FeatureLevel::TRANSACTIONS
         {
             return Ok(true);
@@ -197,7 +196,7 @@ impl<'a> RollbackJob<'a> {
             let Some(RunningJob { job, tail, .. }) = states.query(&partition, RunningRestore) else {
                 return Ok(false);
             };
-            if let Some(error) = job.error.filter(|_| topic != self.topic) {
+            if let Some(error) = job.error.as_ref().filter(|_| topic != self.topic) {
                 return Err(Error::new(
                     Code::Unavailable,
                     format!("the linked topic {topic} has stalled: {error}"),
@@ -205,8 +204,9 @@ impl<'a> RollbackJob<'a> {
             }
             let state = states.by_shard[&states.shards.id_of_stream(&partition)].get();
             self.restores.local.clock.adopt(state.time());
-            let has_open =
-                job.spec.live.is_some_and(|live| state.transactions().open.of_stream(live).next().is_some());
+            let open = &state.transactions().open;
+            let has_open = job.spec.live.is_some_and(|live| open.of_stream(live).next().is_some())
+                || open.all().iter().any(|(key, open)| job.hides(*key, open));
             if has_open || tail < job.spec.end {
                 return Ok(false);
             }

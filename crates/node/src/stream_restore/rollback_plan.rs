@@ -8,11 +8,10 @@ use duramen_types::{HybridTime, RestoreMode, StreamEventKind, StreamName, counte
 
 use super::linked_groups::LinkedGroups;
 use super::plan::Source;
-use super::planner::Detail;
+use super::planner::{Detail, before_swaps};
 use super::{StreamRestores, links};
 use crate::query::StreamQuery as _;
-use crate::query::stream::{LiveId, RunningRestore};
-use crate::stream_history::just_before;
+use crate::query::stream::LiveId;
 use crate::topics::consumers::subscribed_group;
 
 #[derive(Default)]
@@ -44,8 +43,8 @@ impl RollbackPlan {
             if links::has_others(&footprint) && !request.linked {
                 return Err(would_split(topic, &footprint));
             }
-            match swapping_since(restores, topic, &footprint, source.time).await? {
-                Some(decided) => *source = restores.source_at_log_time(topic, just_before(decided)).await?,
+            match before_any_swaps(restores, topic, &footprint, source.time).await? {
+                Some(earlier) => *source = restores.source_at_log_time(topic, earlier).await?,
                 None => return Self::linked(restores, request, source.time, footprint).await,
             }
         }
@@ -145,8 +144,8 @@ fn would_split(topic: &StreamRef, footprint: &Footprint) -> Error {
     Error::new(Code::InvalidArgument, message)
 }
 
-/// The time of the decision, if one of the topics was the root of a decided rollback at `time`.
-async fn swapping_since(
+/// An earlier time, if a restore was swapping one of the topics in at `time`.
+async fn before_any_swaps(
     restores: &StreamRestores,
     root: &StreamRef,
     footprint: &Footprint,
@@ -154,10 +153,9 @@ async fn swapping_since(
 ) -> Result<Option<HybridTime>> {
     for name in &footprint.topics {
         let topic = StreamRef { tenant: root.tenant.clone(), name: name.clone() };
-        let running =
-            RunningRestore.evaluate(&restores.source_at_log_time(&topic, time).await?.state, &topic);
-        if let Some(decided) = running.and_then(|running| running.job.spec.extension.rollback()?.decided) {
-            return Ok(Some(decided));
+        let source = before_swaps(restores, &topic, restores.source_at_log_time(&topic, time).await?).await?;
+        if source.time < time {
+            return Ok(Some(source.time));
         }
     }
     Ok(None)

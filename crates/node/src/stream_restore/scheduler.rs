@@ -10,7 +10,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_types::transaction::RollbackRole;
-use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
+use duramen_types::{ControlOp, RestoreMode, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Pace, Turn};
@@ -124,8 +124,9 @@ impl Scheduler {
     }
 
     async fn take_turn(&mut self, copy: StreamId) -> Result<Turn> {
-        let spec = self.shard.local_state().restores().jobs().get(&copy).map(|job| job.spec.clone());
-        let Some(spec) = spec else { return Ok(Turn::Paused) };
+        let found =
+            self.shard.local_state().restores().jobs().get(&copy).map(|job| (job.spec.clone(), job.started));
+        let Some((spec, began)) = found else { return Ok(Turn::Paused) };
         let job = self.jobs.entry(copy).or_insert_with(|| JobState {
             pace: Pace::new(
                 share_of_rate(&spec, self.restores.local.description.shards),
@@ -143,6 +144,10 @@ impl Scheduler {
         let rollback = RollbackJob::new(&self.restores, copy, &spec);
         if is_orphan(&self.restores, &spec).await? || rollback.is_orphan().await? {
             return self.commit(RestoreOp::Cancel(copy), &target).await.map(|()| Turn::Paused);
+        }
+        if Some(began) <= self.restores.local.description.cut && is_undecided_rollback(&spec) {
+            let message = "the cluster was restored to a time before this rollback was decided; start it again if you still want it";
+            return self.give_up(copy, &target, Error::new(Code::Unavailable, message)).await;
         }
         let mut partitions = Partitions::of(&self.restores, &spec);
         if let Some(partitions) = &mut partitions {
@@ -226,7 +231,7 @@ impl Scheduler {
         Box::pin(self.restores.cancel(target, Some(copy))).await.map(|_| Turn::Paused)
     }
 
-    /// Cancels a job whose records may have expired.
+    /// Cancels a job that must not finish, and records the reason.
     async fn give_up(&self, copy: StreamId, target: &StreamRef, error: Error) -> Result<Turn> {
         tracing::error!(stream = %target, %error, "cancelling a stream restore");
         let error = Some(error.message);
@@ -284,6 +289,14 @@ impl Scheduler {
     async fn commit(&self, op: RestoreOp, stream: &StreamRef) -> Result<()> {
         self.restores.catalog.control(&self.shard, ControlOp::Restore(op), stream).await.map(drop)
     }
+}
+
+/// Whether the job discards records, and its cancellation would leave everything as it was. A cluster restore doesn't resume such a job,
+/// because the operator may have chosen the time to undo it.
+fn is_undecided_rollback(spec: &RestoreSpec) -> bool {
+    spec.mode == RestoreMode::Replace
+        && spec.topic.as_ref().is_none_or(|topic| topic.parent.is_none() && topic.decided.is_none())
+        && !matches!(spec.extension.role, Some(RollbackRole::Member { .. }))
 }
 
 /// The partitions of a topic share the rate of its restore. One of them copies at a time in each shard.

@@ -4,18 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_types::transaction::{Marker, Rollback, TransactionKey};
+use duramen_types::transaction::{Footprint, Marker, Rollback, TransactionKey};
 use duramen_types::{HybridTime, RestoreMode, RestoreOp, ShardId, StreamId, TenantName};
 
 use super::open::PendingCursor;
 use super::{mark, set_cursor};
-use crate::{ShardState, restore};
+use crate::{Restore, ShardState, restore};
 
 /// The decisions of several shards at one point in time.
 #[derive(Debug, Default)]
 pub struct Settlement {
     shards: BTreeSet<ShardId>,
     commits: BTreeMap<(TransactionKey, ShardId), HybridTime>,
+    /// The decided rollbacks. One of a single topic has only that topic in its footprint.
     rollbacks: Vec<(TenantName, Rollback)>,
 }
 
@@ -42,9 +43,15 @@ impl Settlement {
             let commit = |shard: &ShardId| Some(((key, *shard), last.verdict(key, *shard).committed()?));
             self.commits.extend(last.decision.shards.iter().filter_map(commit));
         }
-        for job in state.restores.jobs.values() {
-            let decided = job.spec.extension.rollback().filter(|rollback| rollback.decided.is_some());
-            self.rollbacks.extend(decided.map(|rollback| (job.spec.tenant.clone(), rollback.clone())));
+        for Restore { spec, .. } in state.restores.jobs.values() {
+            let Some(decided) = spec.extension.decided else { continue };
+            let single = || Rollback {
+                footprint: Footprint { topics: [spec.name.clone()].into(), ..Footprint::default() },
+                offsets: BTreeMap::new(),
+                decided: Some(decided),
+            };
+            self.rollbacks
+                .push((spec.tenant.clone(), spec.extension.rollback().cloned().unwrap_or_else(single)));
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::choice::choice;
 use crate::transaction::{Aborted, Rollback, RollbackRole};
-use crate::{DecodeError, Gaps, Offset, Piece, Reader, Writer};
+use crate::{DecodeError, Gaps, HybridTime, Offset, Piece, Reader, Writer};
 
 choice! {
     /// The rule that assigns a keyed record to a partition.
@@ -69,6 +69,8 @@ pub struct RestoreExtension {
     /// The first offset of a transaction that was undecided at the restored time, and that the copy therefore hides.
     pub first_undecided: Option<Offset>,
     pub role: Option<RollbackRole>,
+    /// When the rollback of a topic was decided. Reads of the past see all of its swaps from then on.
+    pub decided: Option<HybridTime>,
 }
 
 impl RestoreExtension {
@@ -90,6 +92,7 @@ impl RestoreExtension {
             && self.aborted.is_none()
             && self.first_undecided.is_none()
             && self.role.is_none()
+            && self.decided.is_none()
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {
@@ -109,6 +112,7 @@ impl RestoreExtension {
         out.option(self.aborted.as_ref(), |out, aborted| _ = aborted.encode(out));
         out.option(self.first_undecided.as_ref(), |out, offset| _ = out.u64(offset.get()));
         out.option(self.role.as_ref(), |out, role| role.encode(out));
+        out.option(self.decided.as_ref(), |out, time| _ = out.time(*time));
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -132,6 +136,7 @@ impl RestoreExtension {
             aborted: reader.option(Aborted::decode)?.map(Arc::new),
             first_undecided: reader.option(Reader::u64)?.map(Offset::new),
             role: reader.option(RollbackRole::decode)?,
+            decided: reader.option(Reader::time)?,
         };
         if extension.is_empty() {
             reader.invalid("a stream restore has an empty extension")

@@ -27,7 +27,7 @@ struct Question {
     /// `None` if its streams were deleted.
     tenant: Option<TenantName>,
     age: Duration,
-    /// A restore is waiting to replace one of its streams.
+    /// A restore is waiting to discard or hide some of its records.
     blocks_restore: bool,
     outcome: Option<Outcome>,
 }
@@ -104,7 +104,8 @@ impl<'a> Resolver<'a> {
                 let logged = local.clock.followed_time().since(open.opened);
                 let age = Ages::next(previous.get(&shard.id), ages.time, key, logged);
                 ages.by_key.insert(*key, age);
-                let blocks_restore = open.streams().any(|id| state.restores().is_discarding(id));
+                let blocks_restore = open.streams().any(|id| state.restores().is_discarding(id))
+                    || state.restores().hide(*key, open);
                 if age >= min_age || blocks_restore {
                     let tenant = open.streams().find_map(|id| Some(state.stream(id)?.tenant.clone()));
                     let question = Question { key: *key, tenant, age, blocks_restore, outcome: None };

@@ -1,0 +1,101 @@
+"""A restore respects what has changed since the restored time, or while it waited for the archive before it began."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+from batches import batch
+from compacted import EAGER, status
+from confluent_kafka import KafkaException
+from librdkafka import new_producer
+from node import Node
+from processes import DEADLINE_SECONDS, CommandError, wait_until_equal
+from raw import EARLIEST
+from store import Store
+from test_compaction import now
+from test_undoing_rollbacks import PARTITIONS, fill
+from transactional import read_committed, wait_for_markers
+
+
+@pytest.fixture
+def store():
+    with Store() as store:
+        yield store
+
+
+@pytest.fixture
+def node(store, tmp_path):
+    with Node(tmp_path, {"archive.url": store.url, "archive.segment_age": "10m"}) as node:
+        yield node
+
+
+@contextmanager
+def planned_restore(node, store, *arguments):
+    """The body runs while the restore waits for its first upload."""
+    store.write_seconds = 4
+    with ThreadPoolExecutor() as pool:
+        restore = pool.submit(node.ctl, "stream", "restore", *arguments)
+        time.sleep(2)
+        yield
+        store.write_seconds = 0
+        restore.result()
+
+
+def test_untrim_keeps_a_concurrent_change_of_settings(store, node, client, topic):
+    client.create(topic, PARTITIONS, {"retention.ms": "3600000"})
+    fill(client, topic, "trimmed")
+    node.ctl("stream", "trim", topic, "1", "--all-partitions")
+    with planned_restore(node, store, topic, "--untrim"):
+        node.ctl("stream", "set", topic, "--retention-age", "none", "--ack", "archived")
+    config = node.ctl_json("stream", "describe", f"{topic}~7")[0]["config"]
+    assert (client.settings(topic)["retention.ms"], config["acknowledgement"]) == ("-1", "archived")
+    assert client.offset(topic, EARLIEST, 7) == 0
+
+
+def test_keep_new_covers_a_group_that_starts_during_its_plan(store, node, client, topic, group):
+    client.create(topic, PARTITIONS)
+    fill(client, topic, "old")
+    client.delete(topic)
+    client.create(topic)
+    client.produce(topic, batch(["new"], key=b"key"))
+    with planned_restore(node, store, topic, "--keep-new", "--partitioner", "java"):
+        client.commit(group, topic, 0)
+    assert len(client.committed(group)) == PARTITIONS
+
+
+@pytest.mark.filterwarnings("ignore:Producer abort_transaction failed")
+@pytest.mark.parametrize("keeps_new", [False, True])
+def test_undelete_aborts_a_transaction_whose_records_it_hides(node, client, topic, keeps_new):
+    client.create(topic, PARTITIONS)
+    with new_producer(node.kafka, {"transactional.id": "app"}) as producer:
+        producer.init_transactions(DEADLINE_SECONDS)
+        producer.begin_transaction()
+        producer.produce(topic, "debit", partition=7)
+        assert producer.flush(DEADLINE_SECONDS) == 0
+        client.delete(topic)
+        if keeps_new:
+            client.create(topic)
+        node.ctl("stream", "restore", topic, *["--keep-new"] * keeps_new)
+        with pytest.raises(KafkaException, match="fenced"):
+            producer.produce(topic, "credit", partition=8)
+            producer.commit_transaction(DEADLINE_SECONDS)
+    wait_for_markers(node)
+    assert read_committed(node, topic) == []
+
+
+def test_revert_is_rejected_if_a_later_size_limit_could_trim_a_key(node, client, topic):
+    client.create(topic, 2, EAGER | {"cleanup.policy": "delete"})
+    client.produce(topic, batch(["only value"], key=b"once"), 1)
+    for _ in range(40):
+        client.produce(topic, batch(["x" * 500], key=b"often"), 1)
+    good = now()
+    client.produce(topic, batch(["bad"], key=b"often"), 1)
+    node.ctl("stream", "set", topic, "--compact")
+    wait_until_equal(lambda: status(node, topic)[1]["end"], 41)
+    client.configure(topic, {"retention.bytes": "10000"})
+    revert = ["stream", "restore", topic, "--as-of", good, "--revert", "--yes"]
+    with pytest.raises(CommandError, match="size limit"):
+        node.ctl(*revert)
+    client.configure(topic, {"retention.bytes": "100000"})
+    node.ctl(*revert)

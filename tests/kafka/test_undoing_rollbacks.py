@@ -1,0 +1,131 @@
+"""The times and commands that are shown for undoing a rollback lead to the whole state before it."""
+
+import re
+import shutil
+from collections import Counter
+from datetime import datetime, timedelta
+
+import pytest
+from batches import batch
+from cluster import Cluster
+from node import Node
+from processes import wait_until_equal
+from raw import RawClient, produce_request
+from test_compaction import now, restore_tool
+from test_transaction_restores import Application
+from transactional import read_committed, values_of, wait_for_markers
+
+PARTITIONS = 100
+
+
+@pytest.fixture
+def node(tmp_path):
+    with Node(tmp_path) as node:
+        yield node
+
+
+def fill(client, topic, value, count=PARTITIONS):
+    client.call(**produce_request(topic, dict.fromkeys(range(count), batch([value]))))
+
+
+def just_before_restore(node, topic):
+    return [event for event in node.ctl_json("stream", "history", topic) if event["kind"] == "restored"][-1]["just_before"]
+
+
+def await_restores(node):
+    wait_until_equal(lambda: node.ctl_json("stream", "restore", "--status"), [])
+
+
+@pytest.mark.parametrize("mode", ["--replace", "--revert"])
+def test_printed_time_has_the_discarded_records_of_every_partition(node, client, topic, mode):
+    client.create(topic, PARTITIONS)
+    fill(client, topic, "good")
+    good = now()
+    fill(client, topic, "discarded")
+    [printed] = re.findall(r"duramenctl read \S+ --as-of (\S+)", node.ctl("stream", "restore", topic, "--as-of", good, mode, "--yes"))
+    ended = node.ctl_json("stream", "restore", topic, "--status")[0]["ended"]
+    node.ctl("archive", "flush")
+    for time, expected in (printed, PARTITIONS), (ended, 0):
+        assert read_committed(node, topic, "--as-of", time).count("discarded") == expected
+        assert values_of(restore_tool(node, "export", topic, "--target-time", time)).count("discarded") == expected
+
+
+@pytest.mark.parametrize("count, mode", [(1, "--replace"), (PARTITIONS, "--replace"), (PARTITIONS, "--revert")])
+def test_branch_from_just_before_a_rollback_does_not_repeat_it(node, client, topic, count, mode):
+    client.create(topic, count)
+    fill(client, topic, "first", count)
+    wrong = now()
+    fill(client, topic, "second", count)
+    node.ctl("stream", "restore", topic, "--as-of", wrong, mode, "--yes")
+    before = just_before_restore(node, topic)
+    node.ctl("archive", "flush")
+    node.kill()
+    restore_tool(node, "branch", "undo", "--target-time", before)
+    shutil.rmtree(node.data)
+    node.start({"archive.branch": "undo"})
+    await_restores(node)
+    assert Counter(read_committed(node, topic)) == {"first": count, "second": count}
+    # The new history has rollbacks of its own.
+    fill(client, topic, "third", count)
+    node.ctl("stream", "restore", topic, "--as-of", wrong, mode, "--yes")
+    assert read_committed(node, topic) == ["first"] * count
+
+
+@pytest.mark.slow
+def test_cluster_restore_into_a_cancelled_rollback_keeps_the_records(tmp_path, topic):
+    with Cluster(tmp_path, {}) as cluster, RawClient(cluster.kafka) as client:
+        node = cluster.nodes[0]
+        client.create(topic, PARTITIONS)
+        for _ in range(4):
+            client.produce(topic, batch(["x" * 400_000]))
+        wrong = now()
+        for index in range(PARTITIONS):
+            client.produce(topic, batch(["kept"]), index)
+        node.ctl("stream", "restore", topic, "--as-of", wrong, "--replace", "--yes", "--rate", "300KiB", "--no-wait")
+        node.ctl("restore-point", "create", "during")
+        node.ctl("stream", "restore", topic, "--cancel")
+        cluster.restore("during")
+        cluster.start()
+        await_restores(node)
+        assert read_committed(node, topic).count("kept") == PARTITIONS
+
+
+def test_history_of_a_linked_topic_has_a_time_before_the_rollback(node, client):
+    application = Application(node, client, "app")
+    application.process("good", 1).commit()
+    good = now()
+    application.process("discarded", 2).commit()
+    application.roll_back(good, "--linked")
+    for topic in application.output, application.changelog:
+        assert "discarded" in read_committed(node, topic, "--as-of", just_before_restore(node, topic)), topic
+
+
+def test_linked_rollback_to_the_end_of_an_earlier_rollback_has_whole_transactions(node, client):
+    application = Application(node, client, "app")
+    application.process("first", 1).commit()
+    wrong = now()
+    application.process("second", 2).commit()
+    application.roll_back(wrong, "--split-transactions")
+    [event] = [event for event in node.ctl_json("stream", "history", application.output) if event["kind"] == "restored"]
+    before_last_swap = datetime.fromisoformat(event["time"]) - timedelta(microseconds=1)
+    application.process("third", 3).commit()
+    wait_for_markers(node)
+    application.roll_back(before_last_swap.isoformat(), "--linked", topic=application.changelog)
+    application.assert_has(["first", "second"])
+
+
+@pytest.mark.parametrize("discarded", [0, 3])
+def test_printed_command_undoes_the_restore_of_cursors(node, client, topic, group, discarded):
+    client.create(topic, 8)
+    fill(client, topic, "read", 8)
+    good = now()
+    for index in range(8):
+        client.commit(group, topic, 1, index)
+    for index in range(discarded):
+        client.produce(topic, batch(["discarded"]), index)
+    before = client.committed(group)
+    output = node.ctl("stream", "restore", topic, "--as-of", good, "--replace", "--restore-cursors", "--yes")
+    assert client.committed(group) == {}
+    [undo] = re.findall(r"duramenctl (stream restore .*)", output)
+    node.ctl(*undo.split(), "--yes")
+    assert client.committed(group) == before
