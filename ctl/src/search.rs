@@ -12,6 +12,7 @@ use crate::connection::Connection;
 use crate::error::{CommandError, OLD_NODE_ADVICE};
 use crate::progress::Progress;
 use crate::read::{SLOW_READ_REASONS, choose_format, print_found};
+use crate::transaction::{HeldRecords, find_held_records};
 use crate::wait::{AwaitedResponse, ResponseWaiter};
 
 /// Requests one page.
@@ -36,6 +37,7 @@ struct Search<'a> {
     is_trimmed: bool,
     /// Why matches may be missing.
     incomplete: Option<String>,
+    held: Option<HeldRecords>,
     matches: u64,
     searched: u64,
     total: u64,
@@ -55,6 +57,7 @@ pub async fn run(
         first: None,
         is_trimmed: false,
         incomplete: None,
+        held: None,
         matches: 0,
         searched: 0,
         total: 0,
@@ -63,14 +66,14 @@ pub async fn run(
         result = search.print_matches(client, format, &waiter) => result,
         Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::failed("interrupted", "stopped searching", "the results are incomplete")),
     };
+    if result.is_ok() && args.as_of.is_none() {
+        search.held = find_held_records(client, &args.topic).await;
+    }
     if result.is_ok() || search.total > 0 {
         search.summarise();
     }
     let advice = "check the name with `duramenctl stream list`; to search a deleted topic, add --as-of TIME";
     result.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?;
-    if args.as_of.is_none() {
-        crate::transaction::note_held_records(client, &args.topic, to).await;
-    }
     search.incomplete.map_or(Ok(()), |reason| {
         let what = format!("matches may be missing, because {}", crate::output::visible(&reason));
         Err(CommandError::failed(
@@ -141,11 +144,15 @@ impl Search<'_> {
                 "just_before": just_before,
                 "restored": first.is_some_and(|first| first.is_restored),
                 "trimmed": self.is_trimmed,
+                "held_records": self.held.as_ref().map(|held| held.count),
                 "continue": token,
             });
             return eprintln!("{summary}");
         }
         eprintln!("found {} after searching {searched} of {total}", counted(matches, "record"));
+        self.held
+            .iter()
+            .for_each(|held| eprintln!("warning: the search ends early, because {}", held.message));
         token.iter().for_each(|token| eprintln!("To search the rest, add: --continue {token}"));
         match first {
             Some(first) if first.is_restored => eprintln!(

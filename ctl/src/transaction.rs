@@ -34,10 +34,22 @@ pub async fn run(client: &Client, command: &TransactionCommand, to: &Connection)
 
 /// Tells a person why a read of the topic has ended early. It is only a hint, so failures are ignored.
 pub async fn note_held_records(client: &Client, stream: &StreamName, to: &Connection) {
-    if to.as_json || !std::io::stderr().is_terminal() {
-        return;
+    if !to.as_json
+        && std::io::stderr().is_terminal()
+        && let Some(held) = find_held_records(client, stream).await
+    {
+        eprintln!("note: {}", held.message);
     }
-    let Ok(Ok(page)) = timeout(NOTE_TIMEOUT, client.list_transactions(PAGE_SIZE, None)).await else { return };
+}
+
+/// The records of a topic that its oldest open transaction holds back.
+pub struct HeldRecords {
+    pub count: u64,
+    pub message: String,
+}
+
+pub async fn find_held_records(client: &Client, stream: &StreamName) -> Option<HeldRecords> {
+    let page = timeout(NOTE_TIMEOUT, client.list_transactions(PAGE_SIZE, None)).await.ok()?.ok()?;
     let topic = stream.topic();
     let held = |open: &TransactionInfo| -> u64 {
         open.partitions
@@ -46,13 +58,13 @@ pub async fn note_held_records(client: &Client, stream: &StreamName, to: &Connec
             .map(|partition| partition.held_records)
             .sum()
     };
-    if let Some(open) = page.items.iter().filter(|open| held(open) > 0).min_by_key(|open| open.started) {
-        eprintln!(
-            "note: the open transaction {} holds back {} of {topic}; see `duramenctl transaction list`",
-            visible(&open.transactional_id),
-            counted(held(open), "record")
-        );
-    }
+    let open = page.items.iter().filter(|open| held(open) > 0).min_by_key(|open| open.started)?;
+    let message = format!(
+        "the open transaction {} holds back {} of {topic}; see `duramenctl transaction list`",
+        visible(&open.transactional_id),
+        counted(held(open), "record")
+    );
+    Some(HeldRecords { count: held(open), message })
 }
 
 /// The oldest one is first.

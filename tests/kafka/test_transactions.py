@@ -386,6 +386,16 @@ def test_terminal_is_told_why_records_are_missing(node, client, topic, command):
     producer.abort()
 
 
+@pytest.mark.parametrize("options, expected", [([], "holds back 1 record"), (["--json"], '"held_records":1')])
+def test_script_is_told_that_a_search_has_ended_early(node, client, topic, options, expected):
+    client.create(topic)
+    producer = RawProducer(client, topic).write(topic, "open")
+    arguments = [BINARIES / "duramenctl", f"--endpoint={node.host}:{CLIENT_PORT}", "search", topic, *options]
+    result = subprocess.run(arguments, capture_output=True, text=True, env=ENVIRONMENT, timeout=DEADLINE_SECONDS, check=True)
+    producer.abort()
+    assert expected in result.stderr
+
+
 def test_librdkafka_waits_for_a_pending_offset_although_its_assignment_changes(node, client, topic, group):
     def requests():
         return sum(node.metric("duramen_kafka_requests_total", api="OffsetFetch"))

@@ -184,7 +184,7 @@ impl ShardState {
         ids.extend(excerpt.journal.events().map(|event| event.stream));
         let successors = self.restores.successors.iter().filter(|(_, successor)| ids.contains(successor));
         excerpt.restores.successors.extend(successors);
-        excerpt.transactions = self.transactions.excerpt(selection, &ids, &excerpt.restores);
+        excerpt.transactions = self.transactions.excerpt(selection, &ids);
         excerpt.kafka = self.kafka.excerpt(selection, &ids);
         excerpt
     }

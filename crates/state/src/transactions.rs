@@ -24,7 +24,7 @@ use self::open::PendingCursor;
 pub use self::open::{OpenTransaction, OpenTransactions};
 pub use self::settlement::Settlement;
 use crate::excerpt::items_of;
-use crate::{BatchOutcome, Cursor, Rejection, Restores, Selection, ShardState, Stream};
+use crate::{BatchOutcome, Cursor, Rejection, Selection, ShardState, Stream};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -89,13 +89,8 @@ impl Transactions {
         self.aborted.extend(aborted.map(|aborted| (copy, aborted)));
     }
 
-    pub(crate) fn excerpt(
-        &self,
-        selection: &Selection,
-        streams: &BTreeSet<StreamId>,
-        restores: &Restores,
-    ) -> Self {
-        let mut excerpt = Self { open: self.open.excerpt(streams, restores), ..Self::default() };
+    pub(crate) fn excerpt(&self, selection: &Selection, streams: &BTreeSet<StreamId>) -> Self {
+        let mut excerpt = Self { open: self.open.excerpt(streams), ..Self::default() };
         match selection {
             Selection::Transactions(tenant) => excerpt.decisions = self.decisions.excerpt(tenant.as_ref()),
             Selection::Links(tenant) => excerpt.links = self.links.excerpt(tenant),

@@ -9,8 +9,8 @@ use duramen_types::{
     CursorName, DecodeError, HybridTime, Offset, ProducerId, Reader, ShardId, StreamId, Writer,
 };
 
+use crate::Rejection;
 use crate::limits::TICKET_LIFETIME;
-use crate::{Rejection, Restores};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PendingCursor {
@@ -188,15 +188,8 @@ impl OpenTransactions {
         Self { by_key, by_stream, ..Self::default() }
     }
 
-    /// The transactions of these streams, and those that these restores wait for.
-    pub(super) fn excerpt(&self, streams: &BTreeSet<StreamId>, restores: &Restores) -> Self {
-        let mut keys =
-            BTreeSet::from_iter(streams.iter().flat_map(|id| self.of_stream(*id)).map(|(_, key)| key));
-        if !restores.jobs().is_empty() {
-            keys.extend(
-                self.by_key.iter().filter(|(key, open)| restores.hide(**key, open)).map(|(key, _)| *key),
-            );
-        }
+    pub(super) fn excerpt(&self, streams: &BTreeSet<StreamId>) -> Self {
+        let keys = BTreeSet::from_iter(streams.iter().flat_map(|id| self.of_stream(*id)).map(|(_, key)| key));
         let part = |key| {
             let open = self.by_key.get(&key)?;
             let selected = open.writes.iter().filter(|(id, _)| streams.contains(id));

@@ -103,11 +103,6 @@ impl Aborted {
         self.is_page(producer, base) || self.recent.covers(producer, base)
     }
 
-    /// Whether a range of the producer that is in no page yet starts at or after this offset.
-    pub fn has_recent_from(&self, producer: ProducerId, offset: Offset) -> bool {
-        self.recent.0.iter().any(|range| range.producer == producer && range.first >= offset)
-    }
-
     /// The offsets of the pages that may describe the batch at `base`.
     pub fn pages_at(&self, base: Offset) -> Vec<Offset> {
         self.pages
