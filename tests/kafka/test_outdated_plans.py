@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 from batches import batch
+from codes import Rejected
 from compacted import EAGER, status
 from confluent_kafka import KafkaException
 from librdkafka import new_producer
@@ -14,6 +15,7 @@ from processes import DEADLINE_SECONDS, CommandError, wait_until_equal
 from raw import EARLIEST
 from store import Store
 from test_compaction import now
+from test_transaction_restores import Application
 from test_undoing_rollbacks import PARTITIONS, fill
 from transactional import read_committed, wait_for_markers
 
@@ -82,6 +84,17 @@ def test_undelete_aborts_a_transaction_whose_records_it_hides(node, client, topi
             producer.commit_transaction(DEADLINE_SECONDS)
     wait_for_markers(node)
     assert read_committed(node, topic) == []
+
+
+def test_undelete_aborts_a_transaction_whose_offsets_it_has_lost(node, client):
+    application = Application(node, client, "app")
+    application.process("first", 1).commit()
+    undecided = application.process("second", 2)
+    client.delete(application.input)
+    node.ctl("stream", "restore", application.input)
+    with pytest.raises(Rejected):
+        undecided.commit()
+    application.assert_has(["first"])
 
 
 def test_revert_is_rejected_if_a_later_size_limit_could_trim_a_key(node, client, topic):

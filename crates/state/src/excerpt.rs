@@ -184,8 +184,10 @@ impl ShardState {
         ids.extend(excerpt.journal.events().map(|event| event.stream));
         let successors = self.restores.successors.iter().filter(|(_, successor)| ids.contains(successor));
         excerpt.restores.successors.extend(successors);
-        excerpt.transactions = self.transactions.excerpt(selection, &ids);
         excerpt.kafka = self.kafka.excerpt(selection, &ids);
+        // A job waits for the open transactions of its source.
+        ids.extend(excerpt.restores.jobs.values().map(|job| job.spec.source));
+        excerpt.transactions = self.transactions.excerpt(selection, &ids);
         excerpt
     }
 }

@@ -10,7 +10,7 @@ mod instant;
 use std::collections::BTreeMap;
 
 use duramen_types::kafka::TopicId;
-use duramen_types::transaction::{RollbackRole, TransactionKey};
+use duramen_types::transaction::RollbackRole;
 use duramen_types::{
     CursorName, FeatureLevel, FencingToken, HybridTime, Index, Offset, RestoreMode, RestoreOp, RestoreSpec,
     StreamConfig, StreamId, StreamName, TenantName,
@@ -18,8 +18,7 @@ use duramen_types::{
 
 use crate::catalog::check_limit;
 use crate::{
-    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, OpenTransaction, Rejection, ShardState, Stream,
-    compaction,
+    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Rejection, ShardState, Stream, compaction,
 };
 
 /// A restore job.
@@ -41,14 +40,10 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Whether the restored stream hides records of this transaction, because it was open at the restored time. It must then not commit,
-    /// even if a deletion has since dropped those records from it.
-    pub fn hides(&self, key: TransactionKey, open: &OpenTransaction) -> bool {
-        let RestoreSpec { mode, as_of, extension, .. } = &self.spec;
-        let undecided = extension.aborted.as_ref().zip(extension.first_undecided);
-        *mode != RestoreMode::Copy
-            && open.opened <= *as_of
-            && undecided.is_some_and(|(aborted, first)| aborted.has_recent_from(key.producer, first))
+    /// The streams whose open transactions must end before the swap, because the restored stream lacks their writes.
+    pub fn discarded_streams(&self) -> impl Iterator<Item = StreamId> {
+        let discards = !matches!(self.spec.mode, RestoreMode::Untrim | RestoreMode::Copy);
+        self.spec.live.into_iter().chain([self.spec.source]).filter(move |_| discards)
     }
 }
 
@@ -84,11 +79,6 @@ impl Restores {
     pub fn is_discarding(&self, stream: StreamId) -> bool {
         let job = self.of_live(stream).and_then(|copy| self.jobs.get(&copy));
         job.is_some_and(|job| job.spec.mode != RestoreMode::Untrim)
-    }
-
-    /// Whether a job [hides](Restore::hides) records of this transaction.
-    pub fn hide(&self, key: TransactionKey, open: &OpenTransaction) -> bool {
-        self.jobs.values().any(|job| job.hides(key, open))
     }
 
     /// The stream that has replaced this one.

@@ -17,8 +17,8 @@ use crate::stream_history::{as_totals, just_before};
 const MAX_LISTED_CURSORS: usize = 10_000;
 /// The number of cursors or streams that a warning names.
 const MAX_NAMES: usize = 5;
-const UNDECIDED_WARNING: &str = "Transactions that were undecided at that time count as aborted here. If one has committed since, the topics \
-                                 that are not restored to the same time keep their part of it.";
+const UNDECIDED_WARNING: &str = "Transactions that were undecided at that time count as aborted here. If one has committed since, its parts \
+                                 in other topics, and in any kept records, stay.";
 const MAY_OMIT_WARNING: &str = "The restore may omit records that were appended between that time and the deletion, and reuse their offsets. \
                                 They can't be counted, because the recent history doesn't reach back that far.";
 

@@ -204,9 +204,8 @@ impl<'a> RollbackJob<'a> {
             }
             let state = states.by_shard[&states.shards.id_of_stream(&partition)].get();
             self.restores.local.clock.adopt(state.time());
-            let open = &state.transactions().open;
-            let has_open = job.spec.live.is_some_and(|live| open.of_stream(live).next().is_some())
-                || open.all().iter().any(|(key, open)| job.hides(*key, open));
+            let has_open =
+                job.discarded_streams().any(|id| state.transactions().open.of_stream(id).next().is_some());
             if has_open || tail < job.spec.end {
                 return Ok(false);
             }

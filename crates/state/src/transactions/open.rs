@@ -62,7 +62,7 @@ pub struct OpenTransaction {
 }
 
 impl OpenTransaction {
-    /// The streams in which it has records or pending cursors.
+    /// The streams in which it has records or pending cursors, or had them until the stream was deleted or replaced.
     pub fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.writes.keys().copied()
     }
@@ -169,13 +169,14 @@ impl OpenTransactions {
         Some(ended)
     }
 
-    /// Gives a stream's writes to its successor, or drops them.
+    /// Gives a stream's writes to its successor, or drops them. Empty ones stay behind, so that a restore of the stream finds the transaction.
     pub(super) fn move_stream(&mut self, from: StreamId, to: Option<StreamId>) {
         for (first, key) in Vec::from_iter(self.of_stream(from)) {
             self.by_stream.remove(&(from, first, key));
+            self.by_stream.insert((from, Offset::MAX, key));
             self.by_stream.extend(to.map(|to| (to, first, key)));
             let open = self.by_key.get_mut(&key).expect("only open transactions are indexed");
-            let writes = open.writes.remove(&from);
+            let writes = open.writes.insert(from, Writes::default());
             open.writes.extend(to.zip(writes));
         }
     }

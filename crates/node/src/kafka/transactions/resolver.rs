@@ -1,10 +1,11 @@
 //! Each shard's leader asks the coordinators about its open transactions. That covers crashes, timeouts, late writes and restores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_api::Result;
 use duramen_replication::shard::Shard;
+use duramen_state::Restore;
 use duramen_telemetry::TransactionAges;
 use duramen_types::transaction::{Marker, Step, TransactionKey, TransactionalId};
 use duramen_types::{HybridTime, ShardId, TenantName};
@@ -98,14 +99,15 @@ impl<'a> Resolver<'a> {
         let is_due = |shard: &Shard| shard.is_leader() && !local.shards.is_being_recovered(shard.id);
         for shard in local.shards.data_replicas().iter().filter(|shard| is_due(shard)) {
             let state = shard.local_state();
+            let discarded =
+                BTreeSet::from_iter(state.restores().jobs().values().flat_map(Restore::discarded_streams));
             let mut by_coordinator = BTreeMap::<_, Vec<_>>::new();
             let mut ages = Ages { time: Instant::now(), by_key: BTreeMap::new() };
             for (key, open) in state.transactions().open.all() {
                 let logged = local.clock.followed_time().since(open.opened);
                 let age = Ages::next(previous.get(&shard.id), ages.time, key, logged);
                 ages.by_key.insert(*key, age);
-                let blocks_restore = open.streams().any(|id| state.restores().is_discarding(id))
-                    || state.restores().hide(*key, open);
+                let blocks_restore = open.streams().any(|id| discarded.contains(&id));
                 if age >= min_age || blocks_restore {
                     let tenant = open.streams().find_map(|id| Some(state.stream(id)?.tenant.clone()));
                     let question = Question { key: *key, tenant, age, blocks_restore, outcome: None };
