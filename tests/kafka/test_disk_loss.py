@@ -119,7 +119,7 @@ def test_export_has_the_partitions_whose_description_is_lost(node, client, topic
     assert exported == [read_committed(node, topic).count("new")] * 2 != [0, 0]
 
 
-def test_offsets_that_their_group_has_lost_are_reported(node, client, topic):
+def test_offsets_that_their_group_has_lost_return_to_it(node, client, topic):
     groups = numbered("group", 4)
     for name in "early", topic:
         node.append(name, ["x"])
@@ -131,8 +131,8 @@ def test_offsets_that_their_group_has_lost_are_reported(node, client, topic):
     append_archived(node, topic)
     found = lose_disk(node)["not_in_group"]
     assert (found["topic"], found["partitions"]) == (topic, [0])
+    wait_for("the repair", lambda: "added the topics of restored offsets" in node.log.read_text())
     for group in groups:
-        node.ctl("group", "reset", group, "--topic", topic, "--to-end", "--yes")
         client.delete_group(group)
     assert node.ctl_json("cursor", "list", topic) == []
 

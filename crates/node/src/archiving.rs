@@ -16,6 +16,7 @@ mod hydrated;
 mod key_monitor;
 mod lag;
 mod log_throttle;
+mod lost_periods;
 mod maintenance;
 mod moved;
 mod open;

@@ -9,9 +9,9 @@ use duramen_api::placement::TornTopic;
 use duramen_state::{
     Disagreement, DisagreementKind, Selection, ShardState, find_disagreements, find_unlisted_offsets,
 };
-use duramen_types::kafka::{KafkaOp, Topic, TopicConfig};
+use duramen_types::kafka::{GroupId, KafkaOp, Topic, TopicConfig};
 use duramen_types::mirror::{MirrorOp, Step, TopicStep};
-use duramen_types::{ControlOp, HybridTime, StreamConfig, counted};
+use duramen_types::{ControlOp, HybridTime, ShardId, StreamConfig, StreamName, counted};
 
 use super::KafkaResult;
 use super::lookup::{Directory, Partition};
@@ -41,6 +41,9 @@ pub(super) async fn run(directory: &Directory) {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+        if let Err(error) = retry(|| add_unrestored_group_topics(directory)).await {
+            tracing::warn!(%error, "failed to add the restored offsets to their groups; a group finds them with its next commit");
+        }
     }
 }
 
@@ -49,7 +52,7 @@ pub(crate) async fn after_recovery(directory: &Directory) -> KafkaResult<Vec<Tor
     let torn = Vec::from_iter(retry(|| scan(directory)).await?.into_iter().map(report));
     retry(|| repair_all(directory)).await?;
     // A group at its limit of topics must not keep the recovery from finishing.
-    if let Err(error) = retry(|| add_lost_group_topics(directory)).await {
+    if let Err(error) = retry(|| add_unrecovered_group_topics(directory)).await {
         tracing::warn!(%error, "failed to add the recovered offsets to their groups; a group finds them with its next commit");
     }
     retry(|| reconcile_outdated(directory)).await.map(|()| torn)
@@ -123,19 +126,47 @@ fn with_locked<T>(states: &[StateRef], read: impl FnOnce(&[&ShardState]) -> T) -
     read(&Vec::from_iter(locks.iter().map(|state| &**state)))
 }
 
+/// [`add_group_topics`] for the periods that `cluster recover` has given up.
+async fn add_unrecovered_group_topics(directory: &Directory) -> KafkaResult<()> {
+    // The placement is in shard 0, so it is read before the other states are locked.
+    let Some(placement) = directory.local.shards.stored_placement() else { return Ok(()) };
+    let is_lost = |own, time| placement.losses.at(time, |shard| shard == own).is_some();
+    add_group_topics(directory, find_unlisted(directory, is_lost).await?).await
+}
+
+/// [`add_group_topics`] after a restore that has ended each shard at its own time.
+async fn add_unrestored_group_topics(directory: &Directory) -> KafkaResult<()> {
+    let Some((archive, start)) = directory.local.archive.as_ref().zip(directory.local.history.start()) else {
+        return Ok(());
+    };
+    // Usually there is no candidate, which saves the requests to the archive.
+    if find_unlisted(directory, |_, time| time <= start).await?.is_empty() {
+        return Ok(());
+    }
+    let lost = archive.lost_periods().await?;
+    let is_lost = |shard, time| lost.get(&shard).is_some_and(|period| period.contains(&time));
+    add_group_topics(directory, find_unlisted(directory, is_lost).await?).await
+}
+
+async fn find_unlisted(
+    directory: &Directory,
+    is_lost: impl Fn(ShardId, HybridTime) -> bool,
+) -> KafkaResult<Vec<(GroupId, StreamName)>> {
+    let states = directory.states().latest_of_all(Selection::AllStreamsAndGroups).await?;
+    Ok(with_locked(&states, |states| find_unlisted_offsets(states, is_lost)).into_keys().collect())
+}
+
 /// Adds a topic to a group again if the group's shard has lost that change, but a partition still has the offset. A reset or a deletion of
 /// the group would otherwise miss it.
-async fn add_lost_group_topics(directory: &Directory) -> KafkaResult<()> {
-    let shards = &directory.local.shards;
-    let states = directory.states().latest_of_all(Selection::AllStreamsAndGroups).await?;
-    // The placement is in shard 0, so it is read before the other states are locked.
-    let Some(placement) = shards.stored_placement() else { return Ok(()) };
-    let is_lost = |own, time| placement.losses.at(time, |shard| shard == own).is_some();
-    let unlisted = with_locked(&states, |states| find_unlisted_offsets(states, is_lost));
-    for (group, topic) in unlisted.into_keys() {
-        let shard = shards.route_group(&group);
+async fn add_group_topics(directory: &Directory, unlisted: Vec<(GroupId, StreamName)>) -> KafkaResult<()> {
+    let count = unlisted.len();
+    for (group, topic) in unlisted {
+        let shard = directory.local.shards.route_group(&group);
         let name = StreamRef { tenant: group.tenant.clone(), name: topic.clone() };
         directory.catalog.change_in(shard, KafkaOp::AddGroupTopic { group, topic }.into(), &name).await?;
+    }
+    if count > 0 {
+        tracing::warn!(count, "added the topics of restored offsets to their groups");
     }
     Ok(())
 }
