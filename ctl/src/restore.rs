@@ -2,6 +2,7 @@
 
 mod counts;
 mod print;
+mod undo;
 
 use duramen_client::{
     Client, ErrorCode, RestoreOptions, StreamRestore, TenantRestore, TenantRestoreOptions, when,
@@ -94,7 +95,8 @@ async fn start(client: &Client, stream: &StreamName, args: &StreamRestoreArgs, t
             wait(client, [&mut plan.restore].into_iter().chain(&mut plan.rescued).collect(), to).await?;
         }
     }
-    print::outcome(&plan, &Counts::of_plan(client, &plan, to).await, args, to)?;
+    let undo_time = undo::time(client, &plan.restore, to).await;
+    print::outcome(&plan, &Counts::of_plan(client, &plan, to).await, undo_time, args, to)?;
     [&plan.restore].into_iter().chain(&plan.rescued).try_for_each(|restore| check_state(restore, to))
 }
 

@@ -2,6 +2,10 @@
 
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import codes
 import pytest
@@ -15,6 +19,7 @@ from raw import EARLIEST, RawClient
 from test_compaction import now
 from test_disk_loss import shard_of, stream_in_shard
 from test_setting_changes import majority_of_another_shard
+from transactional import read_committed
 
 pytestmark = pytest.mark.slow
 
@@ -74,8 +79,8 @@ def test_restores_of_times_before_the_history(node, client):
 
 
 def test_tenant_restore_warns_of_omitted_records_after_the_journal_has_moved_on(node, client):
-    for topic, count in ("stream", 1), ("topic", len(PARTITIONS)):
-        client.create(topic, count)
+    for topic, partitions in ("stream", 1), ("topic", len(PARTITIONS)):
+        client.create(topic, partitions)
     good = now()
     for topic in "stream", "topic":
         client.produce(topic, batch(["omitted"]))
@@ -85,24 +90,41 @@ def test_tenant_restore_warns_of_omitted_records_after_the_journal_has_moved_on(
     assert sorted(warning.split(":")[0] for warning in warnings if "omit" in warning) == ["stream", "topic"], warnings
 
 
+def delete_under_appends(node, client, topic, shard):
+    """Appends to the shard's last partition of 1,000 until it is deleted, and returns the number of acknowledged records."""
+    partition = next(name for name in (f"{topic}~999", f"{topic}~998") if shard_of(node, name) == shard)
+    url = f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/streams/{partition}/records"
+    with ThreadPoolExecutor() as pool:
+        deletion = pool.submit(client.delete, topic)
+        for acknowledged in count():
+            try:
+                urlopen(Request(url, b'{"records":[{"value":"racing"}]}', {"Content-Type": "application/json"})).close()
+            except HTTPError:
+                deletion.result()
+                return acknowledged
+
+
 def test_restores_without_a_time_if_one_shard_has_forgotten_the_event(node, client, topic):
     client.create(topic, 2)
     neighbour = stream_in_shard(node, shard_of(node, topic))
     since = now()
     # Only further partitions of this topic are in the shard that forgets. They may have got records after the deletion of partition 0.
     deleted = stream_in_shard(node, 3 - shard_of(node, topic))
-    client.grow(deleted, len(PARTITIONS))
-    client.delete(deleted)
+    client.grow(deleted, 1000)
+    acknowledged = delete_under_appends(node, client, deleted, shard_of(node, topic))
     for index in 0, 1:
         client.produce(topic, batch(["trimmed"]), index)
     for index in 0, 1:
         client.trim(topic, 1, index)
     for number in range(HISTORY_EVENTS + JOURNAL_EVENTS):
         client.configure(neighbour, {"retention.ms": str(10**9 + number)})
+        if number % JOURNAL_EVENTS == 0:
+            node.ctl("archive", "snapshot")
     with pytest.raises(CommandError, match="give the time"):
         node.ctl("stream", "restore", topic, "--untrim")
     assert [client.offset(topic, EARLIEST, index) for index in (0, 1)] == [1, 1]
-    assert "may omit" in node.ctl("stream", "restore", deleted)
+    assert "omit" not in node.ctl("stream", "restore", deleted)
+    assert read_committed(node, deleted).count("racing") == acknowledged
     command = [BINARIES / "duramenctl", "--endpoint", f"{node.host}:{CLIENT_PORT}", "--json", "tenant", "restore", "default"]
     result = subprocess.run([*command, "--deleted-since", since], env=ENVIRONMENT, capture_output=True, text=True, check=True)
     assert (result.stdout, "history starts" in result.stderr) == ("", True)

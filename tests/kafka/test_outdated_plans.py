@@ -12,12 +12,12 @@ from confluent_kafka import KafkaException
 from librdkafka import new_producer
 from node import Node
 from processes import DEADLINE_SECONDS, CommandError, wait_until_equal
-from raw import EARLIEST
+from raw import EARLIEST, RawClient
 from store import Store
 from test_compaction import now
 from test_transaction_restores import Application
-from test_undoing_rollbacks import PARTITIONS, fill
-from transactional import read_committed, wait_for_markers
+from test_undoing_rollbacks import PARTITIONS, await_restores, fill
+from transactional import RawProducer, read_committed, wait_for_markers
 
 
 @pytest.fixture
@@ -27,8 +27,13 @@ def store():
 
 
 @pytest.fixture
-def node(store, tmp_path):
-    with Node(tmp_path, {"archive.url": store.url, "archive.segment_age": "10m"}) as node:
+def level():
+    return 3
+
+
+@pytest.fixture
+def node(store, tmp_path, level):
+    with Node(tmp_path, {"archive.url": store.url, "archive.segment_age": "10m", "cluster.level": level}) as node:
         yield node
 
 
@@ -55,15 +60,30 @@ def test_untrim_keeps_a_concurrent_change_of_settings(store, node, client, topic
     assert client.offset(topic, EARLIEST, 7) == 0
 
 
-def test_keep_new_covers_a_group_that_starts_during_its_plan(store, node, client, topic, group):
+@pytest.mark.parametrize("level", [2])
+@pytest.mark.parametrize("change", [{"retention.ms": "-1"}, {"max.message.bytes": "1000"}])
+def test_untrim_at_level_2_is_cancelled_by_a_concurrent_change(store, node, client, topic, change):
+    client.create(topic, 4, {"retention.ms": "3600000"})
+    fill(client, topic, "trimmed", 4)
+    node.ctl("stream", "trim", topic, "1", "--all-partitions")
+    with pytest.raises(CommandError, match="cancelled"), planned_restore(node, store, topic, "--untrim"):
+        client.configure(topic, change)
+    await_restores(node)
+    node.ctl("stream", "restore", topic, "--untrim")
+    assert change.items() <= client.settings(topic).items()
+    assert client.offset(topic, EARLIEST, 3) == 0
+
+
+@pytest.mark.parametrize("partition", [0, 2])
+def test_keep_new_covers_a_group_that_starts_during_its_plan(store, node, client, topic, group, partition):
     client.create(topic, PARTITIONS)
     fill(client, topic, "old")
     client.delete(topic)
-    client.create(topic)
-    client.produce(topic, batch(["new"], key=b"key"))
+    client.create(topic, 3)
+    client.produce(topic, batch(["new"], key=b"key"), partition)
     with planned_restore(node, store, topic, "--keep-new", "--partitioner", "java"):
-        client.commit(group, topic, 0)
-    assert len(client.committed(group)) == PARTITIONS
+        client.commit(group, topic, 0, partition)
+    assert client.committed(group) == dict.fromkeys(range(PARTITIONS), (0, ""))
 
 
 @pytest.mark.filterwarnings("ignore:Producer abort_transaction failed")
@@ -95,6 +115,53 @@ def test_undelete_aborts_a_transaction_whose_offsets_it_has_lost(node, client):
     with pytest.raises(Rejected):
         undecided.commit()
     application.assert_has(["first"])
+
+
+@pytest.mark.parametrize("options", [[], ["--keep-new"], ["--rate", "100MiB"]], ids=" ".join)
+def test_undelete_has_a_transaction_that_committed_after_the_deletion(node, client, options):
+    application = Application(node, client, "app")
+    application.process("first", 1).commit()
+    aborted = RawProducer(client, "other").write(application.output, "aborted")
+    undecided = application.process("second", 2)
+    topics = application.input, application.output
+    for topic in topics:
+        client.delete(topic)
+    undecided.commit()
+    aborted.abort()
+    node.ctl("archive", "snapshot")
+    node.kill()
+    node.start()
+    client.disconnect()
+    for topic in topics:
+        if "--keep-new" in options:
+            client.create(topic)
+        node.ctl("stream", "restore", topic, *options)
+    application.assert_has(["first", "second"])
+
+
+def test_undelete_has_a_transaction_that_committed_during_the_deletion(node, client, topic):
+    partitions = 0, 1, 998, 999
+    client.create(topic, 1000)
+    producer = RawProducer(client, "app").write(topic, "committed", partitions)
+    with ThreadPoolExecutor() as pool, RawClient(node.kafka) as other:
+        deletion = pool.submit(other.delete, topic)
+        while topic in client.topics():
+            pass
+        producer.commit()
+        deletion.result()
+    node.ctl("stream", "restore", topic)
+    assert read_committed(node, topic) == ["committed"] * len(partitions)
+
+
+def test_commit_after_a_deletion_links_the_undeleted_topic(node, client):
+    application = Application(node, client, "app")
+    before = now()
+    undecided = application.process("first", 1)
+    client.delete(application.output)
+    undecided.commit()
+    node.ctl("stream", "restore", application.output)
+    assert application.roll_back(before, "--linked", topic=application.changelog)["linked_topics"] == [application.output]
+    application.assert_has([])
 
 
 def test_revert_is_rejected_if_a_later_size_limit_could_trim_a_key(node, client, topic):

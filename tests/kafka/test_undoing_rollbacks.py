@@ -1,14 +1,16 @@
 """The times and commands that are shown for undoing a rollback lead to the whole state before it."""
 
+import json
 import re
 import shutil
 from collections import Counter
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from urllib.request import urlopen
 
 import pytest
 from batches import batch
 from cluster import Cluster
-from node import Node
+from node import CLIENT_PORT, Node
 from processes import wait_until_equal
 from raw import RawClient, produce_request
 from test_compaction import now, restore_tool
@@ -19,8 +21,13 @@ PARTITIONS = 100
 
 
 @pytest.fixture
-def node(tmp_path):
-    with Node(tmp_path) as node:
+def level():
+    return 3
+
+
+@pytest.fixture
+def node(tmp_path, level):
+    with Node(tmp_path, {"cluster.level": level}) as node:
         yield node
 
 
@@ -32,11 +39,17 @@ def just_before_restore(node, topic):
     return [event for event in node.ctl_json("stream", "history", topic) if event["kind"] == "restored"][-1]["just_before"]
 
 
+def just_before_in_timeline(node, topic):
+    events = json.load(urlopen(f"http://{node.host}:{CLIENT_PORT}/v1/tenants/default/timeline"))["events"]
+    own = [event for event in events if event["kind"] == "restored" and event["stream"].split("~")[0] == topic]
+    return {datetime.fromtimestamp(0, UTC) + timedelta(microseconds=event["just_before"]) for event in own}
+
+
 def await_restores(node):
     wait_until_equal(lambda: node.ctl_json("stream", "restore", "--status"), [])
 
 
-@pytest.mark.parametrize("mode", ["--replace", "--revert"])
+@pytest.mark.parametrize("level, mode", [(2, "--replace"), (3, "--replace"), (3, "--revert")])
 def test_printed_time_has_the_discarded_records_of_every_partition(node, client, topic, mode):
     client.create(topic, PARTITIONS)
     fill(client, topic, "good")
@@ -50,21 +63,34 @@ def test_printed_time_has_the_discarded_records_of_every_partition(node, client,
         assert values_of(restore_tool(node, "export", topic, "--target-time", time)).count("discarded") == expected
 
 
-@pytest.mark.parametrize("count, mode", [(1, "--replace"), (PARTITIONS, "--replace"), (PARTITIONS, "--revert")])
-def test_branch_from_just_before_a_rollback_does_not_repeat_it(node, client, topic, count, mode):
+@pytest.mark.parametrize(
+    "level, count, added, mode",
+    [
+        (2, PARTITIONS, 0, "--replace"),
+        (2, 2, PARTITIONS, "--replace"),
+        (3, 1, 0, "--replace"),
+        (3, PARTITIONS, 0, "--replace"),
+        (3, PARTITIONS, 0, "--revert"),
+    ],
+)
+def test_branch_from_just_before_a_rollback_does_not_repeat_it(node, client, topic, count, added, mode):
     client.create(topic, count)
     fill(client, topic, "first", count)
     wrong = now()
-    fill(client, topic, "second", count)
+    if added:
+        client.grow(topic, count + added)
+    fill(client, topic, "second", count + added)
     node.ctl("stream", "restore", topic, "--as-of", wrong, mode, "--yes")
     before = just_before_restore(node, topic)
+    if not added:
+        assert just_before_in_timeline(node, topic) == {datetime.fromisoformat(before)}
     node.ctl("archive", "flush")
     node.kill()
     restore_tool(node, "branch", "undo", "--target-time", before)
     shutil.rmtree(node.data)
     node.start({"archive.branch": "undo"})
     await_restores(node)
-    assert Counter(read_committed(node, topic)) == {"first": count, "second": count}
+    assert Counter(read_committed(node, topic)) == {"first": count, "second": count + added}
     # The new history has rollbacks of its own.
     fill(client, topic, "third", count)
     node.ctl("stream", "restore", topic, "--as-of", wrong, mode, "--yes")
@@ -97,7 +123,9 @@ def test_history_of_a_linked_topic_has_a_time_before_the_rollback(node, client):
     application.process("discarded", 2).commit()
     application.roll_back(good, "--linked")
     for topic in application.output, application.changelog:
-        assert "discarded" in read_committed(node, topic, "--as-of", just_before_restore(node, topic)), topic
+        before = just_before_restore(node, topic)
+        assert "discarded" in read_committed(node, topic, "--as-of", before), topic
+        assert just_before_in_timeline(node, topic) == {datetime.fromisoformat(before)}
 
 
 def test_linked_rollback_to_the_end_of_an_earlier_rollback_has_whole_transactions(node, client):

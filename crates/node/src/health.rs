@@ -66,8 +66,8 @@ impl Monitor {
         self.local.shards.serving_replicas().any(|shard| {
             let state = shard.local_state();
             let opened = state.transactions().open.all().values().map(|open| open.opened);
-            let decided =
-                state.restores().jobs().values().filter_map(|job| job.spec.extension.rollback()?.decided);
+            let extensions = state.restores().jobs().values().map(|job| &job.spec.extension);
+            let decided = extensions.filter_map(|extension| extension.rollback().and(extension.decided));
             opened.chain(decided).any(|time| time <= start)
         })
     }

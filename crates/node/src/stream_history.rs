@@ -6,7 +6,8 @@
 mod partitions;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +104,7 @@ impl StreamHistory {
                 events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
                 since = since.max(complete_since);
             }
+            self.add_removing_jobs(stream, &mut events).await?;
             events = partitions::merge(events);
         }
         events.retain(|event| event.time < before);
@@ -110,6 +112,39 @@ impl StreamHistory {
         let last = events.get(limit.saturating_sub(1));
         let limit = last.map_or(limit, |last| events.partition_point(|event| event.time >= last.time));
         Ok(first_page(events, limit, since, |last| last.time.as_micros().to_string()))
+    }
+
+    /// Completes the deletions of the partitions that a [rollback at feature level 2](partitions::period_without_decision) has removed.
+    /// Their events lack the job. Those of each shard must be newest first.
+    async fn add_removing_jobs(&self, topic: &StreamRef, events: &mut [StreamEvent]) -> Result<()> {
+        for period in Vec::from_iter(events.iter().filter_map(partitions::period_without_decision)) {
+            let mut states = BTreeMap::new();
+            for event in events.iter_mut().rev() {
+                if event.kind != StreamEventKind::Deleted || !period.contains(&event.time) {
+                    continue;
+                }
+                let partition = StreamRef { tenant: topic.tenant.clone(), name: event.stream.clone() };
+                let shard = self.local.shards.route_stream(&partition);
+                let state = match states.entry(shard.id()) {
+                    Entry::Occupied(loaded) => loaded.into_mut(),
+                    Entry::Vacant(missing) => {
+                        match self
+                            .reads
+                            .as_of
+                            .state_at_log_time(shard, select_topic(topic), event.just_before)
+                            .await
+                        {
+                            Err(error) if error.code == Code::NotCovered => continue,
+                            state => missing.insert(state?),
+                        }
+                    }
+                };
+                let restores = state.restores();
+                let job = restores.of_live(event.id).and_then(|copy| restores.jobs().get_key_value(&copy));
+                event.restore = job.map(|(copy, job)| describe_job(*copy, job, Offset::ZERO));
+            }
+        }
+        Ok(())
     }
 
     /// The events of a topic's partitions in one shard, newest first, and the time after which they are complete. That time is later than

@@ -4,7 +4,6 @@
 //! schedules it ([`scheduler`]). An instant restore only has to confirm that expiry knows of it ([`horizon`]). Any other one protects its
 //! source from expiry ([`holds`]), and copies the records ([`copier`]). The `Node` methods document the operations.
 
-mod added_partitions;
 mod copier;
 mod effects;
 mod groups;
@@ -14,6 +13,7 @@ mod keep_new;
 mod lineage;
 mod linked_groups;
 mod links;
+mod new_consumers;
 mod partitioner;
 mod pieces;
 mod plan;
@@ -315,7 +315,6 @@ impl StreamRestores {
             }
             Box::pin(horizon::check(self, source.time)).await?;
         }
-        Box::pin(planner.refresh_consumers(&mut plan)).await?;
         let partitions = Partitions::of(self, &plan.spec);
         let id = self.catalog.change(&target, ControlOp::Restore(plan.into_op())).await?.created_id();
         if let Some(mut partitions) = partitions {
@@ -431,7 +430,9 @@ impl StreamRestores {
             let _ = reconcile(&self.directory, stream).await;
             if spec.extension.keep_new.is_some()
                 && spec.live.is_some()
-                && let Err(error) = Box::pin(added_partitions::start_groups(self, stream, old_count)).await
+                && let Some(count) = spec.topic.as_ref().map(|restore| restore.topic.config.partitions)
+                && let Err(error) =
+                    Box::pin(new_consumers::start_groups(self, stream, old_count..count)).await
             {
                 tracing::warn!(%stream, %error, "failed to store the groups' offsets in the added partitions");
             }

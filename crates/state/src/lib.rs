@@ -54,8 +54,8 @@ pub use restore::{Restore, Restores};
 pub use shard::ShardState;
 pub use stream::{Cursor, ProducerState, RememberedBatch, Stream};
 pub use transactions::{
-    Decisions, LastDecision, Links, OpenTransaction, OpenTransactions, Participant, Settlement, Transactions,
-    Verdict,
+    Decisions, LastDecision, LateCommits, Links, OpenTransaction, OpenTransactions, Participant, Settlement,
+    Transactions, Verdict,
 };
 pub use unlisted_offsets::find_unlisted_offsets;
 pub use window::{Rescued, Window, WindowState};

@@ -9,7 +9,8 @@ mod instant;
 
 use std::collections::BTreeMap;
 
-use duramen_types::kafka::TopicId;
+use duramen_types::kafka::settings::CLEANUP_POLICY;
+use duramen_types::kafka::{TopicConfig, TopicId};
 use duramen_types::transaction::RollbackRole;
 use duramen_types::{
     CursorName, FeatureLevel, FencingToken, HybridTime, Index, Offset, RestoreMode, RestoreOp, RestoreSpec,
@@ -44,6 +45,24 @@ impl Restore {
     pub fn discarded_streams(&self) -> impl Iterator<Item = StreamId> {
         let discards = !matches!(self.spec.mode, RestoreMode::Untrim | RestoreMode::Copy);
         self.spec.live.into_iter().chain([self.spec.source]).filter(move |_| discards)
+    }
+
+    /// Whether this is an undecided untrim that would undo a change of settings between its plan and its start. Only feature level 2 lets
+    /// such a job begin.
+    pub fn has_outdated_settings(&self, state: &ShardState) -> bool {
+        let spec = &self.spec;
+        let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
+        let parent = spec.topic.as_ref().filter(|topic| topic.parent.is_none() && topic.decided.is_none());
+        live.zip(parent).filter(|_| spec.mode == RestoreMode::Untrim).is_some_and(|((id, live), restore)| {
+            // An untrim may bring an earlier cleanup policy back.
+            let kept = |config: &TopicConfig| {
+                let mut config = config.clone();
+                config.settings.remove(CLEANUP_POLICY);
+                config
+            };
+            let current = state.kafka.topics.of(*id, live);
+            !keeps_config(spec, live) || kept(&current.config) != kept(&restore.topic.config)
+        })
     }
 }
 
@@ -181,9 +200,6 @@ pub(crate) fn apply(
         RestoreOp::Decide(copy, totals) => {
             let job = state.restores.jobs.get_mut(copy).ok_or(Rejection::UnknownStream(*copy))?;
             job.spec.topic.iter_mut().for_each(|topic| topic.decided = topic.decided.or(Some(*totals)));
-            if let Some(RollbackRole::Root(rollback)) = &mut job.spec.extension.role {
-                rollback.decided.get_or_insert(time);
-            }
             if job.spec.mode == RestoreMode::Replace && state.level >= FeatureLevel::TOPIC_RECOVERY {
                 job.spec.extension.decided.get_or_insert(time);
             }
@@ -209,7 +225,9 @@ fn begin(
     let (live_first, live_tail) =
         expected_live(state, spec)?.map(|live| (live.trimmed, live.next)).unwrap_or_default();
     check_limit(state.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
-    check_kept_settings(state, spec)?;
+    if state.level >= FeatureLevel::TOPIC_RECOVERY {
+        check_kept_settings(state, spec)?;
+    }
     let mut spec = spec.clone();
     bind_to_topic(state, &mut spec, time)?;
     if spec.mode == RestoreMode::Untrim {
@@ -246,16 +264,18 @@ fn check_kept_settings(state: &ShardState, spec: &RestoreSpec) -> Result<(), Rej
     let parent = spec.topic.as_ref().filter(|restore| restore.parent.is_none());
     if let Some(((id, live), restore)) = live.zip(parent)
         && spec.mode == RestoreMode::Untrim
-        && state.level >= FeatureLevel::TOPIC_RECOVERY
     {
-        let retention = spec.config.retention.looser(live.config.retention);
-        if spec.config != (StreamConfig { retention, ..live.config.clone() })
-            || state.kafka.topics.of(*id, live).version != restore.topic.version
-        {
+        let is_current = state.kafka.topics.of(*id, live).version == restore.topic.version;
+        if !is_current || !keeps_config(spec, live) {
             return Err(Rejection::ConfigChanged(Box::new(live.config.clone())));
         }
     }
     Ok(())
+}
+
+fn keeps_config(untrim: &RestoreSpec, live: &Stream) -> bool {
+    let retention = untrim.config.retention.looser(live.config.retention);
+    untrim.config == StreamConfig { retention, ..live.config.clone() }
 }
 
 /// Gives the topic of a parent job its version. Fails if the job was planned for an outdated version of the topic.
@@ -305,8 +325,9 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     {
         return Err(Rejection::StreamExists(id));
     }
-    let aborted = job.spec.extension.aborted.clone();
+    let mut aborted = job.spec.extension.aborted.clone();
     let (mut job, mut stream) = take(state, copy)?;
+    state.transactions.late_commits.add_to(&mut job, &mut aborted);
     if let Some(((_, index), restore)) = job.spec.name.as_partition().zip(job.spec.topic.as_ref())
         && index >= restore.topic.config.partitions
     {

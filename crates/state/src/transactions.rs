@@ -1,9 +1,11 @@
 //! The part of a shard's state that Kafka transactions need (ADR 50).
 //!
 //! A shard has two roles. As a coordinator, it stores the [`Decisions`] of the ids that hash to it, and the [`Links`] that their commits
-//! have made. As a participant, it stores its [`OpenTransactions`] and the aborted ranges of its streams.
+//! have made. As a participant, it stores its [`OpenTransactions`], the aborted ranges of its streams, and the
+//! [`LateCommits`] of its deleted streams.
 
 mod decisions;
+mod late_commits;
 mod links;
 mod open;
 mod settlement;
@@ -19,9 +21,11 @@ use duramen_types::{
 };
 
 pub use self::decisions::{Decisions, LastDecision, Verdict};
+use self::late_commits::LateCommit;
+pub use self::late_commits::LateCommits;
 pub use self::links::{Links, Participant};
-use self::open::PendingCursor;
 pub use self::open::{OpenTransaction, OpenTransactions};
+use self::open::{PendingCursor, Writes};
 pub use self::settlement::Settlement;
 use crate::excerpt::items_of;
 use crate::{BatchOutcome, Cursor, Rejection, Selection, ShardState, Stream};
@@ -34,6 +38,7 @@ pub struct Transactions {
     pub open: OpenTransactions,
     /// Readers keep a reference, so a change copies it.
     pub aborted: BTreeMap<StreamId, Arc<Aborted>>,
+    pub late_commits: LateCommits,
     /// The groups of this shard that a rollback may include, each with the topic of the rollback's root.
     pub blocked_groups: BTreeMap<GroupId, StreamName>,
     /// Only a settled state has these: the last stable offsets from before undecided transactions were aborted.
@@ -73,24 +78,27 @@ impl Transactions {
         }
     }
 
-    /// Forgets a deleted stream. The rest of its transactions may still commit.
+    /// Forgets a deleted stream. Its open transactions may still commit.
     pub(crate) fn forget(&mut self, id: StreamId) {
         self.aborted.remove(&id);
-        self.open.move_stream(id, None);
     }
 
     /// Describes the `copy` that a restore swaps in. `aborted` comes from its job.
     pub(crate) fn swap_in(&mut self, copy: StreamId, spec: &RestoreSpec, mut aborted: Option<Arc<Aborted>>) {
         if let Some(live) = spec.live.filter(|_| spec.mode == RestoreMode::Untrim) {
             aborted = self.aborted.remove(&live);
-            self.open.move_stream(live, Some(copy));
+            self.open.move_stream(live, copy);
         }
         spec.live.into_iter().for_each(|live| self.forget(live));
         self.aborted.extend(aborted.map(|aborted| (copy, aborted)));
     }
 
     pub(crate) fn excerpt(&self, selection: &Selection, streams: &BTreeSet<StreamId>) -> Self {
-        let mut excerpt = Self { open: self.open.excerpt(streams), ..Self::default() };
+        let mut excerpt = Self {
+            open: self.open.excerpt(streams),
+            late_commits: self.late_commits.excerpt(),
+            ..Self::default()
+        };
         match selection {
             Selection::Transactions(tenant) => excerpt.decisions = self.decisions.excerpt(tenant.as_ref()),
             Selection::Links(tenant) => excerpt.links = self.links.excerpt(tenant),
@@ -108,6 +116,7 @@ impl Transactions {
         self.links.encode(out);
         self.open.encode(out);
         out.list(&self.aborted, |out, (stream, aborted)| aborted.encode(out.u64(stream.get())));
+        self.late_commits.encode(out);
         out.list(&self.blocked_groups, |out, (group, root)| group.encode(out).text(root.as_str()));
     }
 
@@ -118,6 +127,7 @@ impl Transactions {
             open: OpenTransactions::decode(reader)?,
             aborted: reader
                 .sorted(|reader| Ok((StreamId::new(reader.u64()?), Arc::new(Aborted::decode(reader)?))))?,
+            late_commits: LateCommits::decode(reader)?,
             blocked_groups: reader.sorted(|reader| Ok((GroupId::decode(reader)?, reader.parsed()?)))?,
             first_undecided: BTreeMap::new(),
         })
@@ -181,7 +191,17 @@ fn add_pending_cursor(
 fn mark(state: &mut ShardState, marker: &Marker, time: HybridTime) {
     let Some(ended) = state.transactions.open.finish(marker.key, time) else { return };
     for (id, writes) in ended.writes {
-        if marker.committed.is_some() {
+        if !state.streams.contains_key(&id) {
+            if marker.committed.is_some() && writes != Writes::default() {
+                let producer = marker.key.producer;
+                state.transactions.late_commits.add(LateCommit {
+                    stream: id,
+                    producer,
+                    marked: time,
+                    writes,
+                });
+            }
+        } else if marker.committed.is_some() {
             writes.cursors.into_iter().for_each(|(name, pending)| set_cursor(state, id, name, pending));
         } else if let Some(offsets) = writes.offsets {
             let range =

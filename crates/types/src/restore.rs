@@ -150,6 +150,11 @@ impl RestoreSpec {
         self.continues_live && !self.extension.restores_cursors
     }
 
+    /// Whether it is an undelete of everything that the stream had at its deletion.
+    pub fn undoes_deletion(&self) -> bool {
+        self.mode == RestoreMode::Undelete && self.topic.as_ref().is_some_and(|topic| topic.until_deletion)
+    }
+
     pub const fn requested_mode(&self) -> RestoreMode {
         if self.extension.revert.is_some() { RestoreMode::Revert } else { self.mode }
     }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_client::{CursorChange, RestorePlan, StreamRestore, TenantRestore, when};
-use duramen_types::{Offset, RestoreMode, RestoreState, StreamConfig, counted};
+use duramen_types::{HybridTime, Offset, RestoreMode, RestoreState, StreamConfig, counted};
 use serde_json::{Value, json};
 
 use super::Result;
 use super::counts::{Counts, discarded};
-use crate::catalog::{as_of_just_before, suggested, time_json};
+use crate::catalog::{suggested, time_json};
 use crate::cli::StreamRestoreArgs;
 use crate::connection::Connection;
 use crate::output;
@@ -153,7 +153,13 @@ fn cursor_changes(changes: &[&CursorChange]) -> String {
 }
 
 /// Prints what has become of a plan.
-pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &StreamRestoreArgs, to: &Connection) -> Result {
+pub fn outcome(
+    plan: &RestorePlan,
+    counts: &Counts,
+    undo_time: Option<HybridTime>,
+    args: &StreamRestoreArgs,
+    to: &Connection,
+) -> Result {
     let restore = &plan.restore;
     let stream = &plan.restore.stream;
     if to.as_json {
@@ -178,18 +184,18 @@ pub fn outcome(plan: &RestorePlan, counts: &Counts, args: &StreamRestoreArgs, to
         document["rescued"] = plan.rescued.as_ref().map(|rescued| restore_json(rescued, counts)).into();
         return output::json(&document);
     }
-    match (restore.state, restore.ended) {
+    match (restore.state, undo_time) {
         _ if args.common.dry_run => output::line(DRY_RUN_NOTICE),
         (RestoreState::Running, _) => output::line(&format!(
             "The restore is running. To see its progress:\n  {}",
             suggested("stream restore", stream, "--status", to)
         )),
-        (RestoreState::Finished, Some(ended)) => {
+        (RestoreState::Finished, Some(undo_time)) => {
             output::line(&format!("restored stream {stream}: {}", counts.describe(restore)))?;
             if let Some(token) = &restore.fencing_token {
                 output::line(&format!("Its new fencing token is {token}"))?;
             }
-            let as_of = as_of_just_before(ended);
+            let as_of = format!("--as-of {}", when::format(undo_time));
             let linked = if is_linked(plan) { " --linked" } else { "" };
             let cursors = if args.restore_cursors { " --restore-cursors" } else { "" };
             let undo =

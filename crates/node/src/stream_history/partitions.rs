@@ -2,10 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use duramen_api::StreamEvent;
 use duramen_types::StreamEventKind::{Deleted, RestoreCancelled, Restored, Trimmed};
+use duramen_types::{HybridTime, RestoreMode};
 
 /// Trims of different partitions belong to one operation if each follows the previous one within this time.
 const MAX_TRIM_GAP: Duration = Duration::from_secs(5);
@@ -23,10 +25,32 @@ pub(super) fn share_times(events: &mut [StreamEvent]) -> Vec<usize> {
     for (position, operation) in operations.iter().enumerate() {
         events[*operation].just_before = events[*operation].just_before.min(events[position].just_before);
     }
+    for operation in 0..events.len() {
+        if period_without_decision(&events[operation]).is_some() {
+            let members = events.iter().zip(&operations).filter(|(_, own)| **own == operation);
+            let starts = Vec::from_iter(members.filter_map(|(event, _)| event.restore.as_ref()?.started));
+            let event = &mut events[operation];
+            let is_complete =
+                event.restore.as_ref().is_some_and(|restore| starts.len() == restore.partitions as usize);
+            if let Some(last) = starts.into_iter().max().filter(|_| is_complete) {
+                event.just_before = last;
+            }
+        }
+    }
     for (position, operation) in operations.iter().enumerate() {
         events[position].just_before = events[*operation].just_before;
     }
     operations
+}
+
+/// The period of a topic's rollback at feature level 2, which doesn't record the time of its decision.
+///
+/// A cluster restore to a time after that decision would finish the rollback. So the time before such a rollback is the start of its last
+/// partition's job, which has all discarded records too.
+pub(super) fn period_without_decision(event: &StreamEvent) -> Option<Range<HybridTime>> {
+    let restore = event.restore.as_ref().filter(|restore| restore.partitions > 1)?;
+    let is_rollback = event.kind == Restored && restore.mode == RestoreMode::Replace;
+    (is_rollback && restore.ended == Some(event.time)).then_some(restore.started?..event.time)
 }
 
 /// Like the result of [`share_times`], for the events of one topic in order of time.
@@ -134,7 +158,7 @@ fn is_partition(event: &StreamEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use duramen_types::{HybridTime, Offset, StreamEventKind, StreamId};
+    use duramen_types::{Offset, StreamEventKind, StreamId};
 
     use super::*;
 

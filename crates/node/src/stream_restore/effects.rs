@@ -19,6 +19,8 @@ const MAX_LISTED_CURSORS: usize = 10_000;
 const MAX_NAMES: usize = 5;
 const UNDECIDED_WARNING: &str = "Transactions that were undecided at that time count as aborted here. If one has committed since, its parts \
                                  in other topics, and in any kept records, stay.";
+const OPEN_WARNING: &str = "Transactions were undecided at the deletion. Those that have committed since keep their records and offsets, and \
+                            those that are still open are aborted.";
 const MAY_OMIT_WARNING: &str = "The restore may omit records that were appended between that time and the deletion, and reuse their offsets. \
                                 They can't be counted, because the recent history doesn't reach back that far.";
 
@@ -99,14 +101,21 @@ impl Effects<'_> {
             warnings.push("The restore omits the records that were appended between that time and the deletion, which may be parts of \
                  transactions. Their offsets will be reused.".to_owned());
         }
-        if self.any(|plan| plan.spec.extension.first_undecided.is_some()) {
-            warnings.push(UNDECIDED_WARNING.to_owned());
-        }
+        self.warn_about_transactions(warnings);
         if self.dropped > 0 {
             warnings.push(
                 "The restore may lack displaced `local` records. See `duramenctl cluster rescued`."
                     .to_owned(),
             );
+        }
+    }
+
+    fn warn_about_transactions(&self, warnings: &mut Vec<String>) {
+        let has_undecided = |plan: &Plan| plan.spec.extension.first_undecided.is_some();
+        if self.any(|plan| has_undecided(plan) && !plan.has_late_commits) {
+            warnings.push(UNDECIDED_WARNING.to_owned());
+        } else if self.any(has_undecided) {
+            warnings.push(OPEN_WARNING.to_owned());
         }
     }
 
@@ -125,9 +134,7 @@ impl Effects<'_> {
         {
             warnings.push(describe_other_version(events, spec.as_of));
         }
-        if self.any(|plan| plan.spec.extension.first_undecided.is_some()) {
-            warnings.push(UNDECIDED_WARNING.to_owned());
-        }
+        self.warn_about_transactions(warnings);
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }

@@ -50,6 +50,8 @@ pub(super) struct Plan {
     pub(super) expanded_bytes: Option<u64>,
     /// The size limit that was enforced at the restored time.
     pub(super) past_size_limit: Option<u64>,
+    /// The swap includes the transactions that were undecided at the source's deletion, and have committed since.
+    pub(super) has_late_commits: bool,
     pub(super) finder: PieceFinder,
 }
 
@@ -266,6 +268,8 @@ impl Plan {
             extension,
         };
         let expanded_bytes = expands_image.then_some(spec.bytes);
+        let has_late_commits =
+            spec.undoes_deletion() && now.transactions().late_commits.are_complete_after(as_of);
         let live = live.map(|(_, live)| live.clone());
         Ok(Self {
             spec,
@@ -277,6 +281,7 @@ impl Plan {
             keeps_later_trim: false,
             expanded_bytes,
             past_size_limit: past.config.retention.bytes.filter(|_| past_topic.config.allows_deletion()),
+            has_late_commits,
             finder,
         })
     }
@@ -327,6 +332,7 @@ impl Plan {
             keeps_later_trim: false,
             expanded_bytes: None,
             past_size_limit: None,
+            has_late_commits: false,
             finder: PieceFinder::default(),
         })
     }

@@ -18,7 +18,7 @@ use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, partitioner, revert};
 use crate::cluster::TopicStates;
 use crate::query::StreamQuery;
-use crate::query::stream::{BoundsOf, CursorOffsets, TopicOf};
+use crate::query::stream::{BoundsOf, CursorOffsets, LiveId, TopicOf};
 use crate::stream_history::just_before;
 use crate::topics::consumers::consuming_groups;
 use crate::topics::lookup::Partition;
@@ -42,6 +42,8 @@ pub(super) struct Planner<'a> {
     events: BTreeMap<ShardId, Vec<Event>>,
     /// Some of the events after the restored time are unknown.
     lacks_events: bool,
+    /// The events say where each deleted partition has ended, so they are loaded however many there are.
+    needs_all_events: bool,
     /// The groups that consume the live topic.
     groups: Option<BTreeSet<CursorName>>,
     /// The cursors that any partition had at the restored time.
@@ -59,6 +61,7 @@ impl<'a> Planner<'a> {
             states: BTreeMap::new(),
             events: BTreeMap::new(),
             lacks_events: false,
+            needs_all_events: false,
             groups: None,
             past_cursors: None,
             rewound: BTreeSet::new(),
@@ -156,6 +159,7 @@ impl<'a> Planner<'a> {
         request.new_name = Some(parent.name.partition(index));
         request.as_of = (!topic.until_deletion).then_some(self.as_of);
         request.restore_cursors = parent.extension.restores_cursors;
+        self.needs_all_events = topic.until_deletion;
         let events = self.events_of(&request.stream).await?;
         let deletion = deletion_after(&events, self.as_of)
             .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
@@ -202,7 +206,11 @@ impl<'a> Planner<'a> {
         let first = self.topic.clone();
         let topic = topic_of(&*self.state_of(&first).await?, &first);
         let mut source = Source { time: self.as_of, state: self.state_of(partition).await? };
-        if topic_of(&source.state, partition) != topic
+        // The transaction may have committed before the partition's own deletion.
+        let has_undecided = LiveId
+            .evaluate(&source.state, partition)
+            .is_some_and(|id| source.state.transactions().first_undecided.contains_key(&id));
+        if (has_undecided || topic_of(&source.state, partition) != topic)
             && let Some(deletion) = deletion
         {
             source = self.restores.source_at_log_time(partition, just_before(deletion.time)).await?;
@@ -222,9 +230,22 @@ impl<'a> Planner<'a> {
     async fn events_of(&mut self, stream: &StreamRef) -> Result<Vec<Event>> {
         let shard = self.restores.local.shards.route_stream(stream);
         if !self.events.contains_key(&shard.id()) {
-            let period = self.as_of..=HybridTime::MAX;
-            let (events, complete_since) =
-                self.restores.history.topic_events(shard.clone(), &self.topic, period).await?;
+            let mut events = Vec::<Event>::new();
+            let mut until = HybridTime::MAX;
+            let complete_since = loop {
+                let (mut older, complete_since) = self
+                    .restores
+                    .history
+                    .topic_events(shard.clone(), &self.topic, self.as_of..=until)
+                    .await?;
+                // An older state has an earlier version of a merged trim.
+                older.retain(|old| !events.iter().any(|event| event.began() == old.began()));
+                events.extend(older);
+                if !self.needs_all_events || complete_since <= self.as_of || complete_since >= until {
+                    break complete_since;
+                }
+                until = complete_since;
+            };
             self.lacks_events |= complete_since > self.as_of;
             self.events.insert(shard.id(), events);
         }
@@ -281,12 +302,6 @@ impl<'a> Planner<'a> {
             plan.align_with(&batch?);
         }
         Ok(())
-    }
-
-    /// Covers the groups that have begun to consume the live topic since the preview. The partitions that are planned later do too.
-    pub(super) async fn refresh_consumers(&mut self, plan: &mut Plan) -> Result<()> {
-        self.groups = None;
-        self.add_new_consumers(plan).await
     }
 
     async fn add_new_consumers(&mut self, plan: &mut Plan) -> Result<()> {

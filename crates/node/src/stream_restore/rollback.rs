@@ -54,6 +54,11 @@ impl<'a> RollbackJob<'a> {
         Some(RollbackRole::Member { root: self.spec.name.clone(), job: self.id })
     }
 
+    /// What a root is about to roll back, until it has decided.
+    fn undecided(&self) -> Option<&Rollback> {
+        self.spec.extension.rollback().filter(|_| self.spec.extension.decided.is_none())
+    }
+
     async fn running(&self, topic: &StreamRef) -> Result<Option<RunningJob>> {
         Ok(self.restores.states().latest_of(topic).await?.query(topic, RunningRestore))
     }
@@ -68,15 +73,14 @@ impl<'a> RollbackJob<'a> {
         let Some(root) = self.running(&self.named(root)).await?.filter(|running| running.copy == *job) else {
             return Ok(true);
         };
-        let decided = root.job.spec.extension.rollback().and_then(|rollback| rollback.decided);
+        let decided = root.job.spec.extension.decided;
         let begun = self.spec.topic.as_ref().map(|own| own.topic.version);
         Ok(decided.is_some() && begun > decided)
     }
 
     /// Blocks an undecided root's groups, and starts the members that it lacks. Only the leader of its shard may call it.
     pub(super) async fn start_members(&self) -> Result<()> {
-        let Some(rollback) = self.spec.extension.rollback().filter(|rollback| rollback.decided.is_none())
-        else {
+        let Some(rollback) = self.undecided() else {
             return Ok(());
         };
         self.groups(rollback).set_blocked(true).await?;
@@ -100,8 +104,7 @@ impl<'a> RollbackJob<'a> {
 
     /// Whether this is an undecided root, and a recovery has lost its cancellation but not that of a member.
     pub(super) async fn has_cancelled_member(&self) -> Result<bool> {
-        let undecided = self.spec.extension.rollback().filter(|rollback| rollback.decided.is_none());
-        for topic in undecided.map(|rollback| self.other_topics(rollback)).unwrap_or_default() {
+        for topic in self.undecided().map(|rollback| self.other_topics(rollback)).unwrap_or_default() {
             if self.member(&topic).await?.is_none() && self.was_cancelled_in(&topic).await? {
                 return Ok(true);
             }
@@ -179,7 +182,7 @@ impl<'a> RollbackJob<'a> {
     async fn has_decided(&self, root: &StreamRef, job: StreamId) -> Result<bool> {
         let state = self.restores.states().latest_of(root).await?;
         let running = state.query(root, RunningRestore).filter(|running| running.copy == job);
-        let Some(decided) = running.and_then(|running| running.job.spec.extension.rollback()?.decided) else {
+        let Some(decided) = running.and_then(|running| running.job.spec.extension.decided) else {
             return Ok(false);
         };
         // Neither a point in time nor the archive may have a swapped topic without the decision.
@@ -261,7 +264,7 @@ impl<'a> RollbackJob<'a> {
         else {
             return Ok(true);
         };
-        let Some(decided) = rollback.decided else { return Ok(false) };
+        let Some(decided) = self.spec.extension.decided else { return Ok(false) };
         self.restores.local.clock.adopt(decided);
         for topic in self.other_topics(rollback) {
             if self.member(&topic).await?.is_some() {

@@ -113,7 +113,7 @@ impl RollbackPlan {
             }
             warnings.push(format!("The rollback can't begin now, because {reason}."));
         }
-        let rollback = Rollback { footprint, offsets: offsets.offsets, decided: None };
+        let rollback = Rollback { footprint, offsets: offsets.offsets };
         Ok(Self { role: Some(RollbackRole::Root(Box::new(rollback))), warnings })
     }
 

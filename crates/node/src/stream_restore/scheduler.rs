@@ -149,6 +149,10 @@ impl Scheduler {
             let message = "the cluster was restored to a time before this rollback was decided; start it again if you still want it";
             return self.give_up(copy, &target, Error::new(Code::Unavailable, message)).await;
         }
+        if has_outdated_settings(&self.shard, copy) {
+            let message = "the stream's settings have changed while the untrim was planned; start it again";
+            return self.give_up(copy, &target, Error::new(Code::ConfigChanged, message)).await;
+        }
         let mut partitions = Partitions::of(&self.restores, &spec);
         if let Some(partitions) = &mut partitions {
             if spec.extension.is_instant
@@ -297,6 +301,11 @@ fn is_undecided_rollback(spec: &RestoreSpec) -> bool {
     spec.mode == RestoreMode::Replace
         && spec.topic.as_ref().is_none_or(|topic| topic.parent.is_none() && topic.decided.is_none())
         && !matches!(spec.extension.role, Some(RollbackRole::Member { .. }))
+}
+
+fn has_outdated_settings(shard: &Shard, copy: StreamId) -> bool {
+    let state = shard.local_state();
+    state.restores().jobs().get(&copy).is_some_and(|job| job.has_outdated_settings(&state))
 }
 
 /// The partitions of a topic share the rate of its restore. One of them copies at a time in each shard.

@@ -20,6 +20,7 @@ use futures::future::{BoxFuture, join_all};
 use super::StreamRestores;
 use super::copier::{JOB, Pace, Turn};
 use super::keep_new::NewRecords;
+use super::new_consumers::start_groups;
 use super::planner::Planner;
 use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
@@ -186,6 +187,10 @@ impl<'a> Partitions<'a> {
             if !self.has_all(&jobs) || jobs.iter().any(|job| job.tail < job.source_end) {
                 return Ok(false);
             }
+            // The time at which the last partition was blocked must precede the decision, because it can undo the restore.
+            jobs.iter()
+                .filter_map(|job| job.restore.started)
+                .for_each(|time| _ = self.restores.local.clock.adopt(time));
             let mut totals = RestoreTotals::default();
             for StreamRestore { offsets, bytes, discarded, .. } in jobs.iter().map(|job| &job.restore) {
                 totals.records += offsets.end.since(offsets.start);
@@ -215,6 +220,11 @@ impl<'a> Partitions<'a> {
         // After the loss of all disks, a swapped partition has the decision, and a swapped partition 0 has all the others.
         self.archive(1).await?;
         self.end(&self.jobs(id).await?, RestoreOp::Finish).await?;
+        if self.parent.extension.keep_new.is_some() {
+            // No consumer sees the swapped partitions before partition 0.
+            let partitions = 0..self.topic.topic.config.partitions;
+            Box::pin(start_groups(self.restores, &self.target(0), partitions)).await?;
+        }
         self.archive(self.topic.jobs).await.map(|()| true)
     }
 

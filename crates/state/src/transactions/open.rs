@@ -31,7 +31,7 @@ impl Writes {
         self.offsets.as_ref().map_or(Offset::MAX, |offsets| offsets.start)
     }
 
-    fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+    pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         out.option(self.offsets.as_ref(), |out, offsets| {
             _ = out.u64(offsets.start.get()).u64(offsets.end.get())
         });
@@ -42,7 +42,7 @@ impl Writes {
         })
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let offsets = reader.option(|reader| Ok(Offset::new(reader.u64()?)..Offset::new(reader.u64()?)))?;
         let cursors = reader.sorted(|reader| {
             Ok((
@@ -62,7 +62,7 @@ pub struct OpenTransaction {
 }
 
 impl OpenTransaction {
-    /// The streams in which it has records or pending cursors, or had them until the stream was deleted or replaced.
+    /// The streams in which it has records or pending cursors, or had them until an untrim. They may be deleted.
     pub fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.writes.keys().copied()
     }
@@ -169,15 +169,15 @@ impl OpenTransactions {
         Some(ended)
     }
 
-    /// Gives a stream's writes to its successor, or drops them. Empty ones stay behind, so that a restore of the stream finds the transaction.
-    pub(super) fn move_stream(&mut self, from: StreamId, to: Option<StreamId>) {
+    /// Gives a stream's writes to its successor. Empty ones stay behind, so that a restore of the stream finds the transaction.
+    pub(super) fn move_stream(&mut self, from: StreamId, to: StreamId) {
         for (first, key) in Vec::from_iter(self.of_stream(from)) {
             self.by_stream.remove(&(from, first, key));
             self.by_stream.insert((from, Offset::MAX, key));
-            self.by_stream.extend(to.map(|to| (to, first, key)));
+            self.by_stream.insert((to, first, key));
             let open = self.by_key.get_mut(&key).expect("only open transactions are indexed");
             let writes = open.writes.insert(from, Writes::default());
-            open.writes.extend(to.zip(writes));
+            open.writes.extend(writes.map(|writes| (to, writes)));
         }
     }
 

@@ -16,8 +16,8 @@ use crate::{Restore, ShardState, restore};
 pub struct Settlement {
     shards: BTreeSet<ShardId>,
     commits: BTreeMap<(TransactionKey, ShardId), HybridTime>,
-    /// The decided rollbacks. One of a single topic has only that topic in its footprint.
-    rollbacks: Vec<(TenantName, Rollback)>,
+    /// The decided rollbacks. Each has the time of its decision. One of a single topic has only that topic in its footprint.
+    rollbacks: Vec<(TenantName, Rollback, HybridTime)>,
 }
 
 impl Settlement {
@@ -48,10 +48,9 @@ impl Settlement {
             let single = || Rollback {
                 footprint: Footprint { topics: [spec.name.clone()].into(), ..Footprint::default() },
                 offsets: BTreeMap::new(),
-                decided: Some(decided),
             };
-            self.rollbacks
-                .push((spec.tenant.clone(), spec.extension.rollback().cloned().unwrap_or_else(single)));
+            let rollback = spec.extension.rollback().cloned().unwrap_or_else(single);
+            self.rollbacks.push((spec.tenant.clone(), rollback, decided));
         }
     }
 
@@ -77,11 +76,11 @@ impl Settlement {
 
     /// Likewise completes the rollbacks that were swapping their topics in.
     pub fn finish_rollbacks(&self, state: &mut ShardState) {
-        for (tenant, rollback) in &self.rollbacks {
+        for (tenant, rollback, decided) in &self.rollbacks {
             let jobs = state.restores.jobs.iter().filter(|(_, job)| {
                 job.spec.tenant == *tenant
                     && rollback.footprint.topics.contains(&job.spec.name.topic())
-                    && Some(job.started) < rollback.decided
+                    && job.started < *decided
             });
             for copy in Vec::from_iter(jobs.map(|(copy, _)| *copy)) {
                 // It fails only if the real swap would fail too.

@@ -1,7 +1,7 @@
 //! The golden files of transactions and of the consumer protocol.
 
 use duramen_golden::{assert_resists_damage, assert_total_behind_checksums};
-use duramen_state::ShardState;
+use duramen_state::{LateCommits, ShardState};
 use duramen_types::kafka::{
     CommittedOffset, ConsumerMember, GroupChange, GroupId, GroupMember, KafkaOp, Membership, SubscribedTopic,
     Subscription,
@@ -99,6 +99,13 @@ fn transactions_match_golden_files() {
     let change = GroupChange::Update { changed: membership(), removed: ["gone".to_owned()].into() };
     let update = KafkaOp::ChangeGroup { group: group(), term: Term::new(1), change };
     apply(driver, "members", EntryBody::Control(update.into()));
+
+    let deleted = driver.create("acme", "deleted", StreamConfig::default());
+    let write = BatchHeader { stream: deleted, ..batch(BatchRole::Write(ticket(4)), Some((9, 0))) };
+    driver.apply(EntryBody::Append(vec![write]));
+    driver.control(ControlOp::DeleteStream { stream: deleted });
+    driver.control(ControlOp::Transactions { steps: vec![mark(4, Some(issued))], is_cleanup: false });
+    assert_ne!(driver.state.transactions().late_commits, LateCommits::default());
 
     assert!(driver.state.transactions().open.has_pending_cursor(stream, &group().name));
     let bytes = GOLDEN.assert_golden("state-transactions.bin", &driver.state.encode());

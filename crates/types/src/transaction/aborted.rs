@@ -127,6 +127,11 @@ impl Aborted {
         self.recent.0.push(range);
     }
 
+    /// Removes a range that is in no page.
+    pub fn remove(&mut self, range: &AbortedRange) {
+        self.recent.0.retain(|other| other != range);
+    }
+
     /// The next page, with at most `limit` ranges. `None` if there are no ranges for it.
     pub fn next_page(&self, limit: usize) -> Option<(PageHeader, Batch)> {
         let page = Page(self.recent.0.iter().copied().take(limit).collect());

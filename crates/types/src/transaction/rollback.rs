@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Footprint;
 use crate::kafka::CommittedOffset;
-use crate::{CursorName, DecodeError, HybridTime, Reader, StreamId, StreamName, Writer};
+use crate::{CursorName, DecodeError, Reader, StreamId, StreamName, Writer};
 
 /// Offsets by group and partition. `None` removes one.
 pub type GroupOffsets = BTreeMap<(CursorName, StreamName), Option<CommittedOffset>>;
@@ -16,8 +16,6 @@ pub struct Rollback {
     pub footprint: Footprint,
     /// It is empty once the job has ended.
     pub offsets: GroupOffsets,
-    /// The time from which the rollback can't be cancelled. The state machine sets it.
-    pub decided: Option<HybridTime>,
 }
 
 /// How the job of a topic's partition 0 relates to transactions that have committed since the restored time.
@@ -34,17 +32,14 @@ pub enum RollbackRole {
 impl RollbackRole {
     pub(crate) fn encode(&self, out: &mut Writer) {
         match self {
-            Self::Root(rollback) => {
-                rollback.footprint.encode(out.u8(1)).list(
-                    &rollback.offsets,
-                    |out, ((group, partition), offset)| {
-                        out.text(group.as_str())
-                            .text(partition.as_str())
-                            .option(offset.as_ref(), |out, offset| offset.encode(out))
-                    },
-                );
-                out.option(rollback.decided.as_ref(), |out, time| _ = out.time(*time))
-            }
+            Self::Root(rollback) => rollback.footprint.encode(out.u8(1)).list(
+                &rollback.offsets,
+                |out, ((group, partition), offset)| {
+                    out.text(group.as_str())
+                        .text(partition.as_str())
+                        .option(offset.as_ref(), |out, offset| offset.encode(out))
+                },
+            ),
             Self::Member { root, job } => out.u8(2).text(root.as_str()).u64(job.get()),
             Self::Split => out.u8(3),
         };
@@ -57,7 +52,6 @@ impl RollbackRole {
                 offsets: reader.sorted(|reader| {
                     Ok(((reader.parsed()?, reader.parsed()?), reader.option(CommittedOffset::decode)?))
                 })?,
-                decided: reader.option(Reader::time)?,
             })),
             2 => Self::Member { root: reader.parsed()?, job: StreamId::new(reader.u64()?) },
             3 => Self::Split,

@@ -80,7 +80,13 @@ impl Participants {
         let Some(open) = state.transactions().open.all().get(&call.current.into()) else { return Ok(part) };
         let default_level = self.directory.local.settings.acknowledgement;
         let mut topics = BTreeSet::new();
-        for stream in open.records().filter_map(|(id, _)| state.stream(id)) {
+        for (id, _) in open.records() {
+            let Some(stream) = state.stream(id) else {
+                // An undelete brings these records back, so the commit links their topic too.
+                let deletion = state.journal().events().find(|event| event.stream == id);
+                topics.extend(deletion.map(|event| event.name.topic()));
+                continue;
+            };
             topics.insert(stream.name.topic());
             part.needs_archive |=
                 stream.config.acknowledgement.unwrap_or(default_level) == Acknowledgement::Archived;
