@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from batches import batch
+from batches import batch, numbered
 from codes import Rejected
 from compacted import EAGER, status
 from confluent_kafka import KafkaException
@@ -61,7 +61,7 @@ def test_untrim_keeps_a_concurrent_change_of_settings(store, node, client, topic
 
 
 @pytest.mark.parametrize("level", [2])
-@pytest.mark.parametrize("change", [{"retention.ms": "-1"}, {"max.message.bytes": "1000"}])
+@pytest.mark.parametrize("change", [{"retention.ms": "-1"}, {"max.message.bytes": "1000"}, {"cleanup.policy": "compact"}])
 def test_untrim_at_level_2_is_cancelled_by_a_concurrent_change(store, node, client, topic, change):
     client.create(topic, 4, {"retention.ms": "3600000"})
     fill(client, topic, "trimmed", 4)
@@ -74,16 +74,28 @@ def test_untrim_at_level_2_is_cancelled_by_a_concurrent_change(store, node, clie
     assert client.offset(topic, EARLIEST, 3) == 0
 
 
-@pytest.mark.parametrize("partition", [0, 2])
-def test_keep_new_covers_a_group_that_starts_during_its_plan(store, node, client, topic, group, partition):
-    client.create(topic, PARTITIONS)
-    fill(client, topic, "old")
+def test_untrim_of_a_topic_that_became_compacted_is_not_outdated(node, client, topic):
+    client.create(topic, 2, {"cleanup.policy": ""})
+    fill(client, topic, "trimmed", 2)
+    before = now()
+    client.configure(topic, {"cleanup.policy": "compact,delete"})
+    node.ctl("stream", "trim", topic, "1", "--all-partitions")
+    node.ctl("stream", "restore", topic, "--untrim", "--as-of", before)
+    assert client.offset(topic, EARLIEST, 1) == 0
+
+
+@pytest.mark.parametrize("count, partition", [(PARTITIONS, 0), (PARTITIONS, 2), (2, 2)])
+def test_keep_new_covers_a_group_that_starts_during_its_plan(store, node, client, topic, group, count, partition):
+    client.create(topic, count)
+    fill(client, topic, "old", count)
+    client.commit("old", topic, 1, 1)
     client.delete(topic)
     client.create(topic, 3)
     client.produce(topic, batch(["new"], key=b"key"), partition)
     with planned_restore(node, store, topic, "--keep-new", "--partitioner", "java"):
         client.commit(group, topic, 0, partition)
-    assert client.committed(group) == dict.fromkeys(range(PARTITIONS), (0, ""))
+    assert client.committed(group) == dict.fromkeys(range(count), (0, ""))
+    assert client.committed("old") == {1: (1, "")}
 
 
 @pytest.mark.filterwarnings("ignore:Producer abort_transaction failed")
@@ -135,13 +147,24 @@ def test_undelete_has_a_transaction_that_committed_after_the_deletion(node, clie
     for topic in topics:
         if "--keep-new" in options:
             client.create(topic)
-        node.ctl("stream", "restore", topic, *options)
+        assert "count as aborted" not in node.ctl("stream", "restore", topic, *options)
     application.assert_has(["first", "second"])
 
 
-def test_undelete_has_a_transaction_that_committed_during_the_deletion(node, client, topic):
-    partitions = 0, 1, 998, 999
-    client.create(topic, 1000)
+def test_late_commit_does_not_overwrite_a_later_offset(node, client, topic, group):
+    client.create(topic)
+    client.produce(topic, batch(numbered("record", 10)))
+    producer = RawProducer(client, "app").move(group, topic, 8)
+    client.commit(group, topic, 2)
+    client.delete(topic)
+    producer.commit()
+    node.ctl("stream", "restore", topic)
+    assert client.committed(group) == {0: (2, "")}
+
+
+def test_transaction_that_committed_during_a_deletion_stays_whole(node, client, topic):
+    partitions = 0, 1, 298, 299
+    client.create(topic, 300)
     producer = RawProducer(client, "app").write(topic, "committed", partitions)
     with ThreadPoolExecutor() as pool, RawClient(node.kafka) as other:
         deletion = pool.submit(other.delete, topic)
@@ -149,6 +172,8 @@ def test_undelete_has_a_transaction_that_committed_during_the_deletion(node, cli
             pass
         producer.commit()
         deletion.result()
+    node.ctl("stream", "restore", topic, "--as", "copy")
+    assert read_committed(node, "copy") == []
     node.ctl("stream", "restore", topic)
     assert read_committed(node, topic) == ["committed"] * len(partitions)
 

@@ -82,8 +82,7 @@ def test_branch_from_just_before_a_rollback_does_not_repeat_it(node, client, top
     fill(client, topic, "second", count + added)
     node.ctl("stream", "restore", topic, "--as-of", wrong, mode, "--yes")
     before = just_before_restore(node, topic)
-    if not added:
-        assert just_before_in_timeline(node, topic) == {datetime.fromisoformat(before)}
+    assert just_before_in_timeline(node, topic) == {datetime.fromisoformat(before)}
     node.ctl("archive", "flush")
     node.kill()
     restore_tool(node, "branch", "undo", "--target-time", before)

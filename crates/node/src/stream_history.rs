@@ -104,7 +104,7 @@ impl StreamHistory {
                 events.extend(found.iter().filter(|event| event.name != stream.name).map(describe_event));
                 since = since.max(complete_since);
             }
-            self.add_removing_jobs(stream, &mut events).await?;
+            self.add_removing_jobs(&stream.tenant, &mut events).await?;
             events = partitions::merge(events);
         }
         events.retain(|event| event.time < before);
@@ -116,11 +116,17 @@ impl StreamHistory {
 
     /// Completes the deletions of the partitions that a [rollback at feature level 2](partitions::period_without_decision) has removed.
     /// Their events lack the job. Those of each shard must be newest first.
-    async fn add_removing_jobs(&self, topic: &StreamRef, events: &mut [StreamEvent]) -> Result<()> {
-        for period in Vec::from_iter(events.iter().filter_map(partitions::period_without_decision)) {
+    async fn add_removing_jobs(&self, tenant: &TenantName, events: &mut [StreamEvent]) -> Result<()> {
+        let rollback =
+            |event: &StreamEvent| Some((event.stream.clone(), partitions::period_without_decision(event)?));
+        for (name, period) in Vec::from_iter(events.iter().filter_map(rollback)) {
+            let topic = &StreamRef { tenant: tenant.clone(), name };
             let mut states = BTreeMap::new();
             for event in events.iter_mut().rev() {
-                if event.kind != StreamEventKind::Deleted || !period.contains(&event.time) {
+                if event.kind != StreamEventKind::Deleted
+                    || !period.contains(&event.time)
+                    || event.stream.topic() != topic.name
+                {
                     continue;
                 }
                 let partition = StreamRef { tenant: topic.tenant.clone(), name: event.stream.clone() };
@@ -167,7 +173,7 @@ impl StreamHistory {
         Ok((events, complete_since))
     }
 
-    /// The newest events that changed which records exist. It loads no past state, so it is cheap enough to poll.
+    /// The newest events that changed which records exist. It loads no past state for further events, so it is cheap enough to poll.
     pub(crate) async fn timeline(
         &self,
         tenant: &TenantName,
@@ -203,6 +209,7 @@ impl StreamHistory {
                 timeline.events[position].just_before = root.just_before;
             }
         }
+        self.add_removing_jobs(tenant, &mut timeline.events).await?;
         partitions::share_times(&mut timeline.events);
         timeline.events.sort_by_key(|event| Reverse(event.time));
         let dropped = timeline.events.get(limit).map(|event| event.time);

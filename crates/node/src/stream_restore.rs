@@ -41,6 +41,7 @@ use duramen_types::{
 use tokio_util::sync::CancellationToken;
 
 use self::holds::Holds;
+use self::new_consumers::NewConsumers;
 use self::plan::Source;
 use self::planner::{Detail, Planner, before_swaps};
 use self::rollback::RollbackJob;
@@ -428,12 +429,9 @@ impl StreamRestores {
             partitions.cancel(copy).await;
             // The topic may have grown. If this fails, its leader creates the partitions.
             let _ = reconcile(&self.directory, stream).await;
-            if spec.extension.keep_new.is_some()
-                && spec.live.is_some()
-                && let Some(count) = spec.topic.as_ref().map(|restore| restore.topic.config.partitions)
-                && let Err(error) =
-                    Box::pin(new_consumers::start_groups(self, stream, old_count..count)).await
-            {
+            let count = spec.topic.as_ref().map_or(1, |restore| restore.topic.config.partitions);
+            let started = async { NewConsumers::find(self, &spec).await?.start(old_count..count).await };
+            if let Err(error) = Box::pin(started).await {
                 tracing::warn!(%stream, %error, "failed to store the groups' offsets in the added partitions");
             }
         }

@@ -229,6 +229,7 @@ impl ShardState {
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
         self.kafka.topics.note_deleted(id, &stream, time);
         self.kafka.forget(id);
+        self.transactions.open.drop_superseded_cursors(id, &stream);
         self.transactions.forget(id);
         self.references.forget(id);
         self.mirrors.forget(id);

@@ -53,11 +53,14 @@ impl Restore {
         let spec = &self.spec;
         let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
         let parent = spec.topic.as_ref().filter(|topic| topic.parent.is_none() && topic.decided.is_none());
-        live.zip(parent).filter(|_| spec.mode == RestoreMode::Untrim).is_some_and(|((id, live), restore)| {
-            // An untrim may bring an earlier cleanup policy back.
+        let is_unchecked = spec.mode == RestoreMode::Untrim && state.level < FeatureLevel::TOPIC_RECOVERY;
+        live.zip(parent).filter(|_| is_unchecked).is_some_and(|((id, live), restore)| {
+            // An untrim may bring back an earlier policy that doesn't trim.
             let kept = |config: &TopicConfig| {
                 let mut config = config.clone();
-                config.settings.remove(CLEANUP_POLICY);
+                if !restore.topic.config.allows_deletion() {
+                    config.settings.remove(CLEANUP_POLICY);
+                }
                 config
             };
             let current = state.kafka.topics.of(*id, live);

@@ -214,7 +214,7 @@ fn mark(state: &mut ShardState, marker: &Marker, time: HybridTime) {
 /// Has no effect if the stored cursor was written later.
 fn set_cursor(state: &mut ShardState, id: StreamId, name: CursorName, pending: PendingCursor) {
     let Some(stream) = state.streams.get_mut(&id) else { return };
-    if stream.cursors.get(&name).is_some_and(|stored| stored.committed > pending.written) {
+    if pending.is_superseded_in(stream, &name) {
         return;
     }
     state.kafka.metadata.set(id, &name, pending.offset.as_ref().map_or("", |new| &new.metadata));

@@ -39,6 +39,10 @@ pub(super) fn share_times(events: &mut [StreamEvent]) -> Vec<usize> {
     }
     for (position, operation) in operations.iter().enumerate() {
         events[position].just_before = events[*operation].just_before;
+        if events[position].kind == Deleted {
+            // It had a job only for the rule above.
+            events[position].restore = None;
+        }
     }
     operations
 }

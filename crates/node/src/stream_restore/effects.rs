@@ -112,7 +112,7 @@ impl Effects<'_> {
 
     fn warn_about_transactions(&self, warnings: &mut Vec<String>) {
         let has_undecided = |plan: &Plan| plan.spec.extension.first_undecided.is_some();
-        if self.any(|plan| has_undecided(plan) && !plan.has_late_commits) {
+        if self.any(|plan| has_undecided(plan) && !(plan.spec.undoes_deletion() && plan.has_late_commits)) {
             warnings.push(UNDECIDED_WARNING.to_owned());
         } else if self.any(has_undecided) {
             warnings.push(OPEN_WARNING.to_owned());

@@ -5,11 +5,12 @@
 //! adds. Until the latter have their offsets, an offset fetch finds the cancellation in the journal. But the journal is bounded, and a
 //! group may be stopped for longer.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use duramen_api::{Code, Result, StreamRef};
 use duramen_state::ShardState;
-use duramen_types::{ControlOp, CursorName};
+use duramen_types::{ControlOp, CursorName, RestoreSpec};
 use futures::future::join_all;
 
 use super::StreamRestores;
@@ -17,30 +18,49 @@ use crate::query::StreamQuery;
 use crate::topics::consumers::consuming_groups;
 use crate::topics::lookup::Partition;
 
-pub(super) async fn start_groups(
-    restores: &StreamRestores,
-    topic: &StreamRef,
-    indexes: Range<u32>,
-) -> Result<()> {
-    restores.states().sync_all().await?;
-    let states = restores.states().known_of_topic(topic, indexes.end).await?;
-    for cursor in consuming_groups(&restores.directory, topic).await? {
-        let missing = Vec::from_iter(indexes.clone().filter_map(|index| {
-            let partition = Partition::new(topic, index).stream;
-            let op = states.query(&partition, FirstCommit(&cursor))?;
-            Some((partition, op))
-        }));
-        let commits = Vec::from_iter(
-            missing.iter().map(|(partition, op)| restores.catalog.change(partition, op.clone())),
-        );
-        // A partition at its limit of cursors must not stall a decided restore.
-        let mut errors = join_all(commits).await.into_iter().filter_map(Result::err);
-        errors.find(|error| error.code != Code::LimitReached).map_or(Ok(()), Err)?;
-    }
-    Ok(())
+pub(super) struct NewConsumers<'a> {
+    restores: &'a StreamRestores,
+    topic: StreamRef,
+    groups: BTreeSet<CursorName>,
 }
 
-/// Starts the cursor at the partition's first offset, unless it exists. A pending swap moves it to the first restored offset.
+impl<'a> NewConsumers<'a> {
+    /// The groups that consume the job's live topic. There are none unless the job keeps its records.
+    pub(super) async fn find(restores: &'a StreamRestores, job: &RestoreSpec) -> Result<Self> {
+        let topic = StreamRef { tenant: job.tenant.clone(), name: job.name.clone() };
+        let mut groups = BTreeSet::new();
+        if job.extension.keep_new.is_some() && job.live.is_some() {
+            groups = consuming_groups(&restores.directory, &topic).await?;
+        }
+        Ok(Self { restores, topic, groups })
+    }
+
+    /// Gives each group the first offset of those partitions in which it has none. A pending swap moves it to the first restored offset.
+    pub(super) async fn start(&self, indexes: Range<u32>) -> Result<()> {
+        let Self { restores, topic, groups } = self;
+        if groups.is_empty() {
+            return Ok(());
+        }
+        restores.states().sync_all().await?;
+        let states = restores.states().known_of_topic(topic, indexes.end).await?;
+        for group in groups {
+            let missing = Vec::from_iter(indexes.clone().filter_map(|index| {
+                let partition = Partition::new(topic, index).stream;
+                let op = states.query(&partition, FirstCommit(group))?;
+                Some((partition, op))
+            }));
+            let commits = Vec::from_iter(
+                missing.iter().map(|(partition, op)| restores.catalog.change(partition, op.clone())),
+            );
+            // A partition at its limit of cursors must not stall a decided restore.
+            let mut errors = join_all(commits).await.into_iter().filter_map(Result::err);
+            errors.find(|error| error.code != Code::LimitReached).map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+}
+
+/// The operation that starts a cursor at the partition's first offset, unless it exists.
 struct FirstCommit<'a>(&'a CursorName);
 
 impl StreamQuery for FirstCommit<'_> {
@@ -48,13 +68,7 @@ impl StreamQuery for FirstCommit<'_> {
 
     fn evaluate(&self, state: &ShardState, partition: &StreamRef) -> Self::Response {
         let (id, stream) = state.find(&partition.tenant, &partition.name)?;
-        let job = state.restores().of_live(id).and_then(|copy| state.restores().jobs().get(&copy));
-        let exists =
-            stream.cursors.contains_key(self.0) || job.is_some_and(|job| job.cursors.contains_key(self.0));
-        (!exists).then(|| ControlOp::CommitCursor {
-            stream: id,
-            cursor: self.0.clone(),
-            offset: stream.trimmed,
-        })
+        let op = ControlOp::CommitCursor { stream: id, cursor: self.0.clone(), offset: stream.trimmed };
+        (!stream.cursors.contains_key(self.0)).then_some(op)
     }
 }

@@ -50,7 +50,7 @@ pub(super) struct Plan {
     pub(super) expanded_bytes: Option<u64>,
     /// The size limit that was enforced at the restored time.
     pub(super) past_size_limit: Option<u64>,
-    /// The swap includes the transactions that were undecided at the source's deletion, and have committed since.
+    /// The shard knows all transactions that were undecided at the source's deletion, and have committed since.
     pub(super) has_late_commits: bool,
     pub(super) finder: PieceFinder,
 }
@@ -268,8 +268,7 @@ impl Plan {
             extension,
         };
         let expanded_bytes = expands_image.then_some(spec.bytes);
-        let has_late_commits =
-            spec.undoes_deletion() && now.transactions().late_commits.are_complete_after(as_of);
+        let has_late_commits = now.transactions().late_commits.are_complete_after(as_of);
         let live = live.map(|(_, live)| live.clone());
         Ok(Self {
             spec,

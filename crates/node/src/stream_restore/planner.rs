@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 
 use super::effects::{Effects, count_deleted, deletion_after};
 use super::plan::{Plan, Source, compaction_advice};
-use super::{StreamRestores, partitioner, revert};
+use super::{StreamRestores, links, partitioner, revert};
 use crate::cluster::TopicStates;
 use crate::query::StreamQuery;
 use crate::query::stream::{BoundsOf, CursorOffsets, LiveId, TopicOf};
@@ -98,6 +98,7 @@ impl<'a> Planner<'a> {
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
                 restores.states().sync_all().await?;
             }
+            self.keep_transactions_whole(&mut first.spec).await;
             self.remember_compaction(&mut first).await?;
             if request.effective_mode() == RestoreMode::Revert {
                 revert::convert(&mut first, Revert { undoes_trims: request.linked })?;
@@ -163,7 +164,7 @@ impl<'a> Planner<'a> {
         let events = self.events_of(&request.stream).await?;
         let deletion = deletion_after(&events, self.as_of)
             .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
-        let source = self.source_of(&request.stream, deletion).await?;
+        let source = self.source_of(&request.stream, deletion, parent.undoes_deletion()).await?;
         let present = self.restores.states().known_of(&request.target()).await?;
         let mut plan = if source.is_some() || is_untrim {
             let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
@@ -198,7 +199,12 @@ impl<'a> Planner<'a> {
     }
 
     /// The state in which the partition belongs to the source topic. It may have been created between the topic's deletion and its own.
-    async fn source_of(&mut self, partition: &StreamRef, deletion: Option<&Event>) -> Result<Option<Source>> {
+    async fn source_of(
+        &mut self,
+        partition: &StreamRef,
+        deletion: Option<&Event>,
+        is_undelete: bool,
+    ) -> Result<Option<Source>> {
         let topic_of = |state: &ShardState, stream: &StreamRef| {
             let (id, found) = state.find(&stream.tenant, &stream.name)?;
             Some(state.kafka().topics.of(id, found).id)
@@ -206,10 +212,11 @@ impl<'a> Planner<'a> {
         let first = self.topic.clone();
         let topic = topic_of(&*self.state_of(&first).await?, &first);
         let mut source = Source { time: self.as_of, state: self.state_of(partition).await? };
-        // The transaction may have committed before the partition's own deletion.
-        let has_undecided = LiveId
-            .evaluate(&source.state, partition)
-            .is_some_and(|id| source.state.transactions().first_undecided.contains_key(&id));
+        // An undelete includes a transaction that has committed before the partition's own deletion.
+        let has_undecided = is_undelete
+            && LiveId
+                .evaluate(&source.state, partition)
+                .is_some_and(|id| source.state.transactions().first_undecided.contains_key(&id));
         if (has_undecided || topic_of(&source.state, partition) != topic)
             && let Some(deletion) = deletion
         {
@@ -250,6 +257,17 @@ impl<'a> Planner<'a> {
             self.events.insert(shard.id(), events);
         }
         Ok(self.events[&shard.id()].iter().filter(|event| event.name == stream.name).cloned().collect())
+    }
+
+    /// Ends all partitions of a copy or a rollback at the restored time, if a transaction may have committed between their deletions.
+    /// Only an undelete can include such a transaction in all of them.
+    async fn keep_transactions_whole(&self, spec: &mut RestoreSpec) {
+        if spec.mode != RestoreMode::Undelete
+            && let Some(topic) = spec.topic.as_mut().filter(|topic| topic.until_deletion && topic.jobs > 1)
+        {
+            topic.until_deletion =
+                matches!(links::find(self.restores, &self.topic, self.as_of).await, Ok(None));
+        }
     }
 
     /// Records that the topic was compacted when it was deleted, even if the restored time is earlier. The erasure check needs that.
@@ -361,7 +379,8 @@ impl<'a> Planner<'a> {
             return Ok(0);
         };
         let mut omitted = count_deleted(&first.events, deleted, first.spec.end);
-        if self.topic.name.is_system() || deleted.time == self.as_of.next() {
+        let is_complete = first.spec.topic.as_ref().is_none_or(|topic| topic.until_deletion);
+        if self.topic.name.is_system() || (is_complete && deleted.time == self.as_of.next()) {
             return Ok(omitted);
         }
         let partitions = match detail {

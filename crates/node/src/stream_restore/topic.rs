@@ -20,7 +20,7 @@ use futures::future::{BoxFuture, join_all};
 use super::StreamRestores;
 use super::copier::{JOB, Pace, Turn};
 use super::keep_new::NewRecords;
-use super::new_consumers::start_groups;
+use super::new_consumers::NewConsumers;
 use super::planner::Planner;
 use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
@@ -219,12 +219,12 @@ impl<'a> Partitions<'a> {
         }
         // After the loss of all disks, a swapped partition has the decision, and a swapped partition 0 has all the others.
         self.archive(1).await?;
+        let groups = Box::pin(NewConsumers::find(self.restores, &self.parent)).await?;
+        // A swap may remove a group's only offset. Another leader then still finds the group in partition 0.
+        Box::pin(groups.start(0..1)).await?;
         self.end(&self.jobs(id).await?, RestoreOp::Finish).await?;
-        if self.parent.extension.keep_new.is_some() {
-            // No consumer sees the swapped partitions before partition 0.
-            let partitions = 0..self.topic.topic.config.partitions;
-            Box::pin(start_groups(self.restores, &self.target(0), partitions)).await?;
-        }
+        // No consumer sees the swapped partitions before partition 0.
+        Box::pin(groups.start(1..self.topic.topic.config.partitions)).await?;
         self.archive(self.topic.jobs).await.map(|()| true)
     }
 

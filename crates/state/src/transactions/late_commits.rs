@@ -50,19 +50,22 @@ impl LateCommits {
         let source = job.spec.source;
         let is_undelete = job.spec.undoes_deletion();
         let Some(topic) = job.spec.topic.as_mut().filter(|_| is_undelete) else { return };
+        let mut cursors = Vec::new();
         for LateCommit { producer, writes, .. } in self.commits.iter().filter(|late| late.stream == source) {
             if let Some((offsets, aborted)) = writes.offsets.as_ref().zip(aborted.as_mut()) {
                 let range = AbortedRange { producer: *producer, first: offsets.start, end: offsets.end };
                 Arc::make_mut(aborted).remove(&range);
             }
-            for (name, pending) in &writes.cursors {
-                job.cursors.remove(name);
-                topic.metadata.remove(name);
-                let Some(committed) = &pending.offset else { continue };
-                job.cursors.insert(name.clone(), committed.offset);
-                if !committed.metadata.is_empty() {
-                    topic.metadata.insert(name.clone(), committed.metadata.clone());
-                }
+            cursors.extend(&writes.cursors);
+        }
+        cursors.sort_by_key(|(_, pending)| pending.written);
+        for (name, pending) in cursors {
+            job.cursors.remove(name);
+            topic.metadata.remove(name);
+            let Some(committed) = &pending.offset else { continue };
+            job.cursors.insert(name.clone(), committed.offset);
+            if !committed.metadata.is_empty() {
+                topic.metadata.insert(name.clone(), committed.metadata.clone());
             }
         }
     }

@@ -9,13 +9,20 @@ use duramen_types::{
     CursorName, DecodeError, HybridTime, Offset, ProducerId, Reader, ShardId, StreamId, Writer,
 };
 
-use crate::Rejection;
 use crate::limits::TICKET_LIFETIME;
+use crate::{Rejection, Stream};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PendingCursor {
     pub(super) offset: Option<CommittedOffset>,
     pub(super) written: HybridTime,
+}
+
+impl PendingCursor {
+    /// Whether the stored cursor was written later.
+    pub(super) fn is_superseded_in(&self, stream: &Stream, name: &CursorName) -> bool {
+        stream.cursors.get(name).is_some_and(|stored| stored.committed > self.written)
+    }
 }
 
 /// What one transaction has written to one stream.
@@ -167,6 +174,13 @@ impl OpenTransactions {
         let finished = self.finished.entry(key.producer).or_default();
         *finished = (finished.0.max(key.number), time);
         Some(ended)
+    }
+
+    /// Drops the pending cursors that a marker would ignore, before the stream's deletion removes the later commits.
+    pub(crate) fn drop_superseded_cursors(&mut self, id: StreamId, stream: &Stream) {
+        for writes in self.by_key.values_mut().filter_map(|open| open.writes.get_mut(&id)) {
+            writes.cursors.retain(|name, pending| !pending.is_superseded_in(stream, name));
+        }
     }
 
     /// Gives a stream's writes to its successor. Empty ones stay behind, so that a restore of the stream finds the transaction.
