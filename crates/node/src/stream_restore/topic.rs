@@ -190,7 +190,7 @@ impl<'a> Partitions<'a> {
             // The time at which the last partition was blocked must precede the decision, because it can undo the restore.
             jobs.iter()
                 .filter_map(|job| job.restore.started)
-                .for_each(|time| _ = self.restores.local.clock.adopt(time));
+                .for_each(|time| self.restores.local.clock.adopt(time));
             let mut totals = RestoreTotals::default();
             for StreamRestore { offsets, bytes, discarded, .. } in jobs.iter().map(|job| &job.restore) {
                 totals.records += offsets.end.since(offsets.start);
