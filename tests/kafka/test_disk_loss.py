@@ -47,11 +47,11 @@ def archive_shard(node, shard):
     append_archived(node, stream_in_shard(node, shard))
 
 
-def lose_disk(node):
+def lose_disk(node, target="--latest-per-shard"):
     """Returns the disagreements that the restore reports."""
     node.kill()
     shutil.rmtree(node.data)
-    options = ["--archive", node.archive, "--to", node.data, "--latest-per-shard", "--json"]
+    options = ["--archive", node.archive, "--to", node.data, target, "--json"]
     report = json.loads(run(node.directory, BINARIES / "duramen-restore", "hydrate", *options))
     node.start()
     return {found["kind"]: found for found in report["topic_disagreements"]}
@@ -119,17 +119,27 @@ def test_export_has_the_partitions_whose_description_is_lost(node, client, topic
     assert exported == [read_committed(node, topic).count("new")] * 2 != [0, 0]
 
 
-def test_offsets_that_their_group_has_lost_return_to_it(node, client, topic):
+def archived_ends(node):
+    node.ctl("archive", "flush")
+    return {shard["shard"]: shard["archived"] for shard in node.ctl_json("archive", "status")[0]["shards"]}
+
+
+@pytest.mark.parametrize("has_position", [False, True])
+def test_offsets_that_their_group_has_lost_return_to_it(node, client, topic, has_position):
     groups = numbered("group", 4)
     for name in "early", topic:
         node.append(name, ["x"])
     for group in groups:
         client.commit(group, "early", 1)
-    node.ctl("archive", "flush")
+    ends = archived_ends(node)
     for group in groups:
         client.commit(group, topic, 1)
     append_archived(node, topic)
-    found = lose_disk(node)["not_in_group"]
+    target = "--latest-per-shard"
+    if has_position:
+        ends[shard_of(node, topic)] = archived_ends(node)[shard_of(node, topic)]
+        target = "--target-position=" + ",".join(f"{shard}:{end}" for shard, end in ends.items())
+    found = lose_disk(node, target)["not_in_group"]
     assert (found["topic"], found["partitions"]) == (topic, [0])
     wait_for("the repair", lambda: "added the topics of restored offsets" in node.log.read_text())
     for group in groups:

@@ -61,8 +61,7 @@ pub(crate) fn compare(states: &[ShardState]) -> Vec<TopicDisagreement> {
 fn describe_unlisted(group: GroupId, topic: StreamName, partitions: Vec<u32>) -> TopicDisagreement {
     let GroupId { tenant, name } = group;
     let message = format!(
-        "topic {tenant}/{topic}: group {:?} has offsets in {}, but doesn't list the topic. The cluster adds it when it starts. \
-         After `--target-position`, let the group commit there, or run `duramenctl group reset` with `--topic {topic}`",
+        "topic {tenant}/{topic}: group {:?} has offsets in {}, but doesn't list the topic. The cluster adds it when it starts",
         name.as_str(),
         name_partitions(&partitions)
     );

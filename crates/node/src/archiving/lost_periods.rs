@@ -12,16 +12,22 @@ use super::ArchiveTask;
 impl ArchiveTask {
     /// The times at which other shards may have entries, while this one has lost its own. They are empty after a point-in-time recovery.
     pub(crate) async fn lost_periods(&self) -> Result<BTreeMap<ShardId, RangeInclusive<HybridTime>>> {
-        let (view, _) = self.cold.history().await?;
+        let (view, history) = self.cold.history().await?;
         let Some((cut, parent)) = view.branch().cut.as_ref().zip(view.branch().ancestry.last()) else {
             return Ok(BTreeMap::new());
         };
-        let closed = async {
+        let periods = async {
             let parent = BranchView::open(view.store(), &parent.branch).await?;
-            Ok(ClosedTimes::of(&parent).await?.latest())
+            let closed = ClosedTimes::of(&parent).await?.latest();
+            let mut periods = BTreeMap::new();
+            for (shard, end) in parent.shard_ids().zip(&cut.shards) {
+                // A closed timestamp doesn't cover a position that omits archived entries.
+                let omits = history.cut_at_time(&parent.readable(shard).await?, cut.time).await? > end.end;
+                let complete_through = if omits { end.time } else { end.time.max(closed) };
+                periods.insert(shard, complete_through.next()..=cut.time);
+            }
+            Ok(periods)
         };
-        let complete_through = self.context.bounded(closed).await?;
-        let ends = (0..).map(ShardId::new).zip(&cut.shards);
-        Ok(ends.map(|(shard, end)| (shard, end.time.max(complete_through).next()..=cut.time)).collect())
+        self.context.bounded(periods).await
     }
 }
