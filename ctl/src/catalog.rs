@@ -325,12 +325,15 @@ pub async fn ensure_stream(client: &Client, stream: &StreamName) -> Result<(), E
     if stream.as_partition().is_some() {
         return client.describe_stream(stream).await.map(drop);
     }
-    match client.create_stream(stream, &StreamConfig::default()).await {
-        Ok(_) => Ok(()),
-        Err(error) if error.code() == ErrorCode::StreamExists => Ok(()),
-        // If the response was lost, it is enough to check that the stream exists now.
-        Err(error) if error.may_have_had_effect() => client.describe_stream(stream).await.map(|_| ()),
-        Err(error) => Err(error),
+    let config = StreamConfig::default();
+    let created = match client.create_stream(stream, &config).await {
+        // The request or its response was lost. A second creation is harmless.
+        Err(error) if error.may_have_had_effect() => client.create_stream(stream, &config).await,
+        created => created,
+    };
+    match created {
+        Err(error) if error.code() != ErrorCode::StreamExists => Err(error),
+        _ => Ok(()),
     }
 }
 

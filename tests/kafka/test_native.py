@@ -1,12 +1,17 @@
 """Kafka clients and native clients share records, positions and settings."""
 
 import json
+import socket
 from contextlib import closing
 from itertools import islice
+from select import select
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+from threading import Thread
 
 from batches import batch, numbered
 from librdkafka import GroupConsumer
-from processes import DEADLINE_SECONDS, wait_until_equal
+from node import BINARIES, CLIENT_PORT
+from processes import DEADLINE_SECONDS, run, wait_until_equal
 from raw import EARLIEST
 
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
@@ -47,3 +52,24 @@ def test_trims_and_retention_settings_are_shared(node, client, topic):
     client.trim(topic, 2)
     assert client.offset(topic, EARLIEST) == 2
     assert [record["offset"] for record in node.ctl_json("read", topic)] == [2]
+
+
+def test_append_creates_its_stream_although_the_first_request_is_lost(node, topic):
+    lost = []
+
+    class Relay(BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection((node.host, CLIENT_PORT)) as upstream:
+                peers = {self.request: upstream, upstream: self.request}
+                while data := (sender := select(peers, [], [])[0][0]).recv(65536):
+                    if topic.encode() in data and not lost:
+                        lost.append(data)
+                        return
+                    peers[sender].sendall(data)
+
+    with ThreadingTCPServer(("127.0.0.1", 0), Relay) as relay:
+        Thread(target=relay.serve_forever, daemon=True).start()
+        command = [BINARIES / "duramenctl", "--endpoint", f"127.0.0.1:{relay.server_address[1]}", "append", "--stream-field", "to"]
+        run(node.directory, *command, stdin=json.dumps({"to": topic}))
+        relay.shutdown()
+    assert lost and len(node.ctl_json("read", topic)) == 1
