@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+from time import sleep
 from urllib.request import urlopen
 
 import pytest
@@ -141,10 +142,29 @@ def test_offsets_that_their_group_has_lost_return_to_it(node, client, topic, has
         target = "--target-position=" + ",".join(f"{shard}:{end}" for shard, end in ends.items())
     found = lose_disk(node, target)["not_in_group"]
     assert (found["topic"], found["partitions"]) == (topic, [0])
-    wait_for("the repair", lambda: "added the topics of restored offsets" in node.log.read_text())
+    wait_for("the offsets", lambda: all(topic in node.ctl("--json", "group", "describe", group) for group in groups))
     for group in groups:
         client.delete_group(group)
     assert node.ctl_json("cursor", "list", topic) == []
+
+
+@pytest.mark.parametrize("is_point_in_time", [False, True])
+def test_native_cursor_does_not_join_the_group_of_its_name(node, client, topic, is_point_in_time):
+    groups = numbered("group", 4)
+    for name in "early", topic:
+        node.append(name, ["x"])
+    for group in groups:
+        client.commit(group, "early", 1)
+        node.ctl("cursor", "commit", topic, group, "1")
+    time = now()
+    node.ctl("archive", "flush")
+    append_archived(node, topic)
+    assert lose_disk(node, f"--target-time={time}" if is_point_in_time else "--latest-per-shard") == {}
+    # Nothing shows the end of a repair that changes nothing.
+    sleep(2)
+    for group in groups:
+        client.delete_group(group)
+    assert [cursor["cursor"] for cursor in node.ctl_json("cursor", "list", topic)] == groups
 
 
 def test_undeleted_topic_is_whole(node, client, topic):

@@ -159,14 +159,14 @@ async fn find_unlisted(
 /// Adds a topic to a group again if the group's shard has lost that change, but a partition still has the offset. A reset or a deletion of
 /// the group would otherwise miss it.
 async fn add_group_topics(directory: &Directory, unlisted: Vec<(GroupId, StreamName)>) -> KafkaResult<()> {
-    let count = unlisted.len();
     for (group, topic) in unlisted {
         let shard = directory.local.shards.route_group(&group);
         let name = StreamRef { tenant: group.tenant.clone(), name: topic.clone() };
-        directory.catalog.change_in(shard, KafkaOp::AddGroupTopic { group, topic }.into(), &name).await?;
-    }
-    if count > 0 {
-        tracing::warn!(count, "added the topics of restored offsets to their groups");
+        directory
+            .catalog
+            .change_in(shard, KafkaOp::AddGroupTopic { group: group.clone(), topic }.into(), &name)
+            .await?;
+        tracing::warn!(topic = %name, group = ?group.name.as_str(), "added the topic of restored offsets to their group");
     }
     Ok(())
 }
