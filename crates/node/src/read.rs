@@ -7,6 +7,7 @@ mod chunks;
 mod extent;
 mod miss;
 mod open;
+mod past_streams;
 mod permits;
 mod prefetch;
 mod remote;

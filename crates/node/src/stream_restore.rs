@@ -10,6 +10,7 @@ mod groups;
 mod holds;
 mod horizon;
 mod keep_new;
+mod last_states;
 mod lineage;
 mod linked_groups;
 mod links;

@@ -49,9 +49,20 @@ impl History {
     ///
     /// After an error, `state` is somewhere between its starting position and `cut`.
     pub async fn advance(&self, view: &ShardView, state: &mut ShardState, cut: Index) -> Result<()> {
+        self.advance_observed(view, state, cut, &|_, _| {}).await
+    }
+
+    /// Like [`Self::advance`], and calls `observe` before each entry, with the state so far and the entry's time.
+    pub async fn advance_observed(
+        &self,
+        view: &ShardView,
+        state: &mut ShardState,
+        cut: Index,
+        observe: &(dyn Fn(&ShardState, HybridTime) + Sync),
+    ) -> Result<()> {
         let mut view = view.clone();
         loop {
-            match self.replay_to(&view, state, cut).await {
+            match self.replay_to(&view, state, cut, observe).await {
                 // Other errors arise while an entry is applied, so the state can't be continued.
                 Err(error @ (HistoryError::Archive(_) | HistoryError::Segment(_))) => {
                     view = view.avoiding(&error).await.ok_or(error)?
@@ -61,13 +72,19 @@ impl History {
         }
     }
 
-    async fn replay_to(&self, view: &ShardView, state: &mut ShardState, cut: Index) -> Result<()> {
+    async fn replay_to(
+        &self,
+        view: &ShardView,
+        state: &mut ShardState,
+        cut: Index,
+        observe: &(dyn Fn(&ShardState, HybridTime) + Sync),
+    ) -> Result<()> {
         if cut <= state.end() {
             return Ok(());
         }
         let mut pages = self.pages(view, state.end()..cut);
         while let Some(pages) = pages.next().await? {
-            replay(state, pages)?;
+            replay(state, pages, observe)?;
         }
         if state.end() != cut {
             return Err(HistoryError::BeyondEnd { shard: view.shard(), asked: cut, end: state.end() });
@@ -123,7 +140,7 @@ impl History {
 }
 
 /// Applies the entries of `pages`, and compares the chain with the manifest at the segment's start and end.
-fn replay(state: &mut ShardState, pages: Pages) -> Result<()> {
+fn replay(state: &mut ShardState, pages: Pages, observe: &dyn Fn(&ShardState, HybridTime)) -> Result<()> {
     let object = || pages.reader.index().name().to_owned();
     let row = &pages.row.row;
     let same_chain = |state: &ShardState, at: Index, chain| {
@@ -135,6 +152,7 @@ fn replay(state: &mut ShardState, pages: Pages) -> Result<()> {
     };
     same_chain(state, row.first, row.chain_before)?;
     for entry in &pages.entries {
+        observe(state, entry.time);
         let applied = state
             .apply(entry.id, &entry.head, &entry.head_bytes)
             .map_err(|cause| HistoryError::Replay { object: object(), cause })?;

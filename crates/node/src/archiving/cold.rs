@@ -1,7 +1,7 @@
 //! Cold reads: past states of a shard, and records that only the archive has.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamRef};
@@ -63,22 +63,29 @@ impl ColdReads {
         Ok(self.horizon.expiry().map(|expiry| expiry.earliest))
     }
 
-    /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.
-    pub(crate) async fn state_as_of(
+    /// The shard's state at the end of `period`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be
+    /// replayed. It [observes](History::advance_observed) at least the entries after the period's start.
+    pub(crate) async fn replay(
         &self,
         shard: ShardId,
-        time: HybridTime,
+        period: RangeInclusive<HybridTime>,
+        observe: &(dyn Fn(&ShardState, HybridTime) + Sync),
     ) -> Result<Option<Arc<ShardState>>> {
+        let (since, time) = period.into_inner();
         let readable = self.readable().await?;
         let view = self.view(&readable.view, shard).await?;
         if view.tip().time <= time {
             return Ok(None);
         }
-        self.horizon.check_kept(time).await?;
+        self.horizon.check_kept(since).await?;
         let history = &readable.history;
         let cut = self.within(&readable, history.cut_at_time(&view, time)).await?;
+        let start = match since < time {
+            true => self.within(&readable, history.cut_at_time(&view, since)).await?,
+            false => cut,
+        };
         // This is `History::state_at` with a timeout for each step, so that a long replay isn't mistaken for an outage.
-        let mut state = self.context.bounded(history.nearest_state(&view, cut)).await?;
+        let mut state = self.context.bounded(history.nearest_state(&view, start)).await?;
         // Those reads may have found a newer base.
         let view = self.view(&readable.view, shard).await?;
         let mut segments = view.cursor(state.end(), None);
@@ -96,7 +103,7 @@ impl ColdReads {
                 }
                 // If the archive has no further segment, request the rest anyway, so that the error names what is missing.
                 let end = if end > state.end() { end.min(cut) } else { cut };
-                history.advance(&view, &mut state, end).await?;
+                history.advance_observed(&view, &mut state, end, observe).await?;
                 Ok(())
             };
             self.within(&readable, step).await?;

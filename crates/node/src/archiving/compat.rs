@@ -13,7 +13,7 @@ use super::{ArchiveTask, ColdReader, ReadPurpose};
 impl ArchiveTask {
     /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.
     pub async fn state_as_of(&self, shard: ShardId, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
-        self.cold.state_as_of(shard, time).await
+        self.cold.replay(shard, time..=time, &|_, _| {}).await
     }
 
     /// The shard's state before the entry at `end`, which is archived.

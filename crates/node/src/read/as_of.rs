@@ -13,6 +13,7 @@ use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, Ten
 use futures::future::{BoxFuture, try_join_all};
 
 use super::Reads;
+use super::past_streams::Excerpts;
 use crate::catalog::{Catalog, ListStreams, page};
 use crate::cluster::{Cluster, select_stream};
 use crate::corruption::Corruption;
@@ -53,7 +54,7 @@ impl PastStream {
 #[derive(Debug, Clone)]
 pub(crate) struct AsOf {
     local: Arc<LocalNode>,
-    cluster: Arc<Cluster>,
+    pub(super) cluster: Arc<Cluster>,
     catalog: Arc<Catalog>,
     corruption: Arc<Corruption>,
 }
@@ -163,6 +164,18 @@ impl AsOf {
         Ok(state)
     }
 
+    /// Like [`Self::end_transactions`], for several states.
+    pub(crate) async fn end_all_transactions(
+        &self,
+        states: &mut [ShardState],
+        time: HybridTime,
+    ) -> Result<()> {
+        let settlement =
+            self.settlement(states.iter().flat_map(Settlement::coordinators).collect(), time).await?;
+        states.iter_mut().for_each(|state| settlement.end_transactions(state));
+        Ok(())
+    }
+
     async fn settlement(&self, shards: BTreeSet<ShardId>, time: HybridTime) -> Result<Settlement> {
         let load =
             |id| self.state_at_log_time(self.local.shards.route(id), Selection::Transactions(None), time);
@@ -226,18 +239,20 @@ impl AsOf {
     ) -> BoxFuture<'_, Result<Arc<ShardState>>> {
         Box::pin(async move {
             let id = match shard {
-                ShardRef::Local(shard) => return self.replica_state(&shard, time).await,
+                ShardRef::Local(shard) => return self.replica_state(&shard, time, Arc::default()).await,
                 ShardRef::Remote(id) => id,
             };
-            let call = ReadPastState { selection: selection.encode(), time: time.as_micros() };
+            let call = ReadPastState::new(&selection, time);
             ShardState::decode(&self.cluster.call(id, &call).await?).map(Arc::new).map_err(malformed)
         })
     }
 
-    fn replica_state<'a>(
+    /// The whole state at `time`. Its replay takes the `excerpts` that it passes.
+    pub(super) fn replica_state<'a>(
         &'a self,
         shard: &'a Arc<Shard>,
         time: HybridTime,
+        excerpts: Arc<Excerpts>,
     ) -> BoxFuture<'a, Result<Arc<ShardState>>> {
         Box::pin(async move {
             let begin = self.local.clock.cluster_time().before(self.local.settings.recovery_window);
@@ -278,7 +293,7 @@ impl AsOf {
             }
             // After a tick, this may be the WAL writer's thread.
             duramen_handoff::yield_to_runtime().await;
-            self.state_at(shard, time).await
+            self.state_at(shard, time, excerpts).await
         })
     }
 
@@ -316,20 +331,30 @@ impl AsOf {
     }
 
     /// The shard's state at `time`. Its log must have a later entry.
-    async fn state_at(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
+    async fn state_at(
+        &self,
+        shard: &Arc<Shard>,
+        time: HybridTime,
+        excerpts: Arc<Excerpts>,
+    ) -> Result<Arc<ShardState>> {
+        let since = excerpts.start_for(time);
+        let observe = |state: &ShardState, next| excerpts.take(state, next);
         for _ in 0..MAX_REPLAY_ATTEMPTS {
-            if let Some(state) = self.archived_state(shard, time).await? {
+            if let Some(archive) = &self.local.archive
+                && let Some(state) = archive.cold.replay(shard.id, since..=time, &observe).await?
+            {
                 return Ok(state);
             }
             let base = match self.archive_boundary(shard.id).await? {
                 // An upload may have just moved the archived end beyond `time`. The archive has the state then.
                 Some(state) if state.time() > time => continue,
                 Some(state) => state,
-                None => Arc::new(self.local_base(shard, time)?),
+                None => Arc::new(self.local_base(shard, since)?),
             };
             let this = self.clone();
             let from = Arc::clone(shard);
-            let replay = move || this.replay(&from, ShardState::clone(&base), time);
+            let excerpts = Arc::clone(&excerpts);
+            let replay = move || this.replay(&from, ShardState::clone(&base), time, &excerpts);
             let replayed = self.local.blocking.run(replay).await;
             let replayed = replayed.map_err(|error| {
                 Error::new(Code::Internal, format!("failed to replay the WAL: {error}"))
@@ -345,13 +370,6 @@ impl AsOf {
             rfc3339(time)
         );
         Err(Error::new(Code::Unavailable, message))
-    }
-
-    async fn archived_state(&self, shard: &Shard, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
-        match &self.local.archive {
-            Some(archive) => archive.cold.state_as_of(shard.id, time).await,
-            None => Ok(None),
-        }
     }
 
     async fn archive_boundary(&self, shard: ShardId) -> Result<Option<Arc<ShardState>>> {
@@ -378,6 +396,7 @@ impl AsOf {
         shard: &Shard,
         mut state: ShardState,
         time: HybridTime,
+        excerpts: &Excerpts,
     ) -> Result<Option<Arc<ShardState>>> {
         let damaged = |index: Index, error: &dyn std::fmt::Display| {
             self.corruption.unservable(
@@ -399,7 +418,9 @@ impl AsOf {
             }
             for (id, payload) in entries {
                 let entry = Entry::decode(payload).map_err(|error| damaged(id.index, &error))?;
-                if entry.head().effective_time(state.time()) > time {
+                let next = entry.head().effective_time(state.time());
+                excerpts.take(&state, next);
+                if next > time {
                     return Ok(Some(Arc::new(state)));
                 }
                 state
@@ -419,13 +440,23 @@ pub(super) struct ReadPastState {
     time: u64,
 }
 
+impl ReadPastState {
+    pub(super) fn new(selection: &Selection, time: HybridTime) -> Self {
+        Self { selection: selection.encode(), time: time.as_micros() }
+    }
+
+    pub(super) fn parse(&self) -> Result<(HybridTime, Selection)> {
+        Ok((HybridTime::from_micros(self.time), Selection::decode(&self.selection).map_err(malformed)?))
+    }
+}
+
 impl ShardCall for ReadPastState {
     const METHOD: Method = Method::ReadPastState;
     type Response = Bytes;
 }
 
 pub(super) async fn serve(reads: Arc<Reads>, shard: Arc<Shard>, call: ReadPastState) -> Result<Bytes> {
-    let selection = Selection::decode(&call.selection).map_err(malformed)?;
-    let state = reads.as_of.replica_state(&shard, HybridTime::from_micros(call.time)).await?;
+    let (time, selection) = call.parse()?;
+    let state = reads.as_of.replica_state(&shard, time, Arc::default()).await?;
     Ok(state.excerpt(&selection).encode().into())
 }

@@ -14,6 +14,7 @@ use duramen_types::{HybridTime, Offset, Piece, ReadView, ShardId, StreamId};
 
 use super::abort_filter::PageCache;
 use super::as_of::{self, AsOf, PastStream};
+use super::past_streams;
 use super::permits::ReadPermits;
 use super::remote::{self, PausedReads, RemoteTail, RemoteTails, Target};
 use super::restore_times::RestoreTimes;
@@ -76,6 +77,7 @@ impl Reads {
 
     pub(crate) fn register_calls(self: &Arc<Self>) {
         self.cluster.router.handlers.register(self, as_of::serve);
+        self.cluster.router.handlers.register(self, past_streams::serve);
         remote::register_calls(self, &self.cluster.router.handlers);
     }
 

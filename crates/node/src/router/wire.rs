@@ -33,6 +33,7 @@ pub(crate) enum Method {
     CommitSteps = 20,
     AskOutcomes = 21,
     AbortTransaction = 22,
+    ReadPastStates = 23,
 }
 
 /// The replicas that may execute a call.

@@ -19,7 +19,7 @@ use duramen_types::{
 use super::pieces::PieceFinder;
 use super::{lineage, revert};
 use crate::errors::{mirrored, missing_at, reject_system_stream};
-use crate::stream_history::{describe_spec, just_before, replaced_offsets};
+use crate::stream_history::{describe_spec, replaced_offsets};
 
 /// The default limit of a restore, in bytes per second.
 const DEFAULT_RATE: u64 = 100 << 20;
@@ -213,10 +213,12 @@ impl Plan {
             extension.gaps_end = layout.gaps_end();
             lineage::start_with_gaps_of(&mut finder.ancestors, &layout);
         }
-        // A partition may have acknowledged records between its topic's deletion and its own.
-        let deletion =
-            deletion_of(&events, id).filter(|deletion| topic.until_deletion && deletion.tail > latest.next);
-        let end = deletion.map_or(latest.next, |deletion| deletion.tail);
+        // Even a copy without records needs the ranges, for a later untrim.
+        if mode != RestoreMode::Untrim && latest.next > Offset::ZERO {
+            extension.aborted = past_state.transactions().aborted.get(&id).cloned();
+            extension.first_undecided = past_state.transactions().first_undecided.get(&id).copied();
+        }
+        let end = latest.next;
         if request.from_offset.is_some() && !(readable..=end).contains(&first) {
             let message =
                 format!("stream {}: offset {first} was not readable at {}", request.stream, rfc3339(as_of));
@@ -248,7 +250,7 @@ impl Plan {
             continues_live,
             source_name: request.stream.name.clone(),
             source: id,
-            as_of: deletion.map_or(as_of, |deletion| just_before(deletion.time)),
+            as_of,
             base: first,
             first,
             end,

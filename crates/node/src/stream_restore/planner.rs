@@ -14,6 +14,7 @@ use duramen_types::{
 use futures::future::BoxFuture;
 
 use super::effects::{Effects, count_deleted, deletion_after};
+use super::last_states::LastStates;
 use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, links, partitioner, revert};
 use crate::cluster::TopicStates;
@@ -38,6 +39,7 @@ pub(super) struct Planner<'a> {
     as_of: HybridTime,
     /// The states at the restored time.
     states: BTreeMap<ShardId, Arc<ShardState>>,
+    last_states: LastStates,
     /// The events of the source's partitions, newest first.
     events: BTreeMap<ShardId, Vec<Event>>,
     /// Some of the events after the restored time are unknown.
@@ -53,12 +55,13 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) const fn new(restores: &'a StreamRestores, topic: StreamRef, as_of: HybridTime) -> Self {
+    pub(super) fn new(restores: &'a StreamRestores, topic: StreamRef, as_of: HybridTime) -> Self {
         Self {
             restores,
             topic,
             as_of,
             states: BTreeMap::new(),
+            last_states: LastStates::default(),
             events: BTreeMap::new(),
             lacks_events: false,
             needs_all_events: false,
@@ -98,12 +101,12 @@ impl<'a> Planner<'a> {
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
                 restores.states().sync_all().await?;
             }
-            self.keep_transactions_whole(&mut first.spec).await;
+            self.keep_transactions_whole(&mut first.spec).await?;
             self.remember_compaction(&mut first).await?;
             if request.effective_mode() == RestoreMode::Revert {
                 revert::convert(&mut first, Revert { undoes_trims: request.linked })?;
             }
-            self.locate_records(&mut first).await?;
+            first.find_pieces()?;
             self.align(&mut first).await?;
             self.add_new_consumers(&mut first).await?;
             self.complete_restored_cursors(&mut first).await?;
@@ -162,9 +165,8 @@ impl<'a> Planner<'a> {
         request.restore_cursors = parent.extension.restores_cursors;
         self.needs_all_events = topic.until_deletion;
         let events = self.events_of(&request.stream).await?;
-        let deletion = deletion_after(&events, self.as_of)
-            .filter(|_| topic.until_deletion && index < topic.topic.config.partitions);
-        let source = self.source_of(&request.stream, deletion, parent.undoes_deletion()).await?;
+        let until_deletion = topic.until_deletion && index < topic.topic.config.partitions;
+        let source = self.source_of(&request.stream, until_deletion).await?;
         let present = self.restores.states().known_of(&request.target()).await?;
         let mut plan = if source.is_some() || is_untrim {
             let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
@@ -177,7 +179,7 @@ impl<'a> Planner<'a> {
         if let Some(revert) = parent.extension.revert {
             revert::convert(&mut plan, revert)?;
         }
-        self.locate_records(&mut plan).await?;
+        plan.find_pieces()?;
         // Offset 0 always starts a batch, and reading it would cost a request to the archive for each partition.
         if plan.spec.first > Offset::ZERO {
             self.align(&mut plan).await?;
@@ -198,31 +200,22 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// The state in which the partition belongs to the source topic. It may have been created between the topic's deletion and its own.
-    async fn source_of(
-        &mut self,
-        partition: &StreamRef,
-        deletion: Option<&Event>,
-        is_undelete: bool,
-    ) -> Result<Option<Source>> {
-        let topic_of = |state: &ShardState, stream: &StreamRef| {
-            let (id, found) = state.find(&stream.tenant, &stream.name)?;
-            Some(state.kafka().topics.of(id, found).id)
-        };
+    /// The state in which the partition belongs to the source topic. Its events must be loaded.
+    async fn source_of(&mut self, partition: &StreamRef, until_deletion: bool) -> Result<Option<Source>> {
+        let topic_of =
+            |state: &ShardState, stream: &StreamRef| TopicOf.evaluate(state, stream).map(|topic| topic.id);
         let first = self.topic.clone();
         let topic = topic_of(&*self.state_of(&first).await?, &first);
-        let mut source = Source { time: self.as_of, state: self.state_of(partition).await? };
-        // An undelete includes a transaction that has committed before the partition's own deletion.
-        let has_undecided = is_undelete
-            && LiveId
-                .evaluate(&source.state, partition)
-                .is_some_and(|id| source.state.transactions().first_undecided.contains_key(&id));
-        if (has_undecided || topic_of(&source.state, partition) != topic)
-            && let Some(deletion) = deletion
-        {
-            source = self.restores.source_at_log_time(partition, just_before(deletion.time)).await?;
+        let belongs = |source: &Source| topic_of(&source.state, partition) == topic;
+        let past = Some(Source { time: self.as_of, state: self.state_of(partition).await? }).filter(belongs);
+        if !until_deletion {
+            return Ok(past);
         }
-        Ok((topic_of(&source.state, partition) == topic).then_some(source))
+        let events = &self.events[&self.restores.local.shards.id_of_stream(partition)];
+        let last = self.last_states.get(self.restores, partition, events, self.as_of).await?;
+        // The partition may have been created after the topic's deletion, or adopted by another topic before its own.
+        let id_of = |source: &Source| LiveId.evaluate(&source.state, partition);
+        Ok(last.filter(|last| belongs(last) || past.as_ref().and_then(id_of) == id_of(last)).or(past))
     }
 
     async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
@@ -261,13 +254,17 @@ impl<'a> Planner<'a> {
 
     /// Ends all partitions of a copy or a rollback at the restored time, if a transaction may have committed between their deletions.
     /// Only an undelete can include such a transaction in all of them.
-    async fn keep_transactions_whole(&self, spec: &mut RestoreSpec) {
+    async fn keep_transactions_whole(&self, spec: &mut RestoreSpec) -> Result<()> {
         if spec.mode != RestoreMode::Undelete
             && let Some(topic) = spec.topic.as_mut().filter(|topic| topic.until_deletion && topic.jobs > 1)
         {
-            topic.until_deletion =
-                matches!(links::find(self.restores, &self.topic, self.as_of).await, Ok(None));
+            topic.until_deletion = match links::find(self.restores, &self.topic, self.as_of).await {
+                // The cluster has forgotten the links, or the inputs of a deleted group.
+                Err(error) if matches!(error.code, Code::InvalidArgument | Code::NotCovered) => false,
+                found => found?.is_none(),
+            };
         }
+        Ok(())
     }
 
     /// Records that the topic was compacted when it was deleted, even if the restored time is earlier. The erasure check needs that.
@@ -287,24 +284,6 @@ impl<'a> Planner<'a> {
             restored.topic.config.remember_compaction();
         }
         Ok(())
-    }
-
-    /// Finds the pieces, and makes the job hide what was aborted or undecided when the source had its last restored record.
-    async fn locate_records(&mut self, plan: &mut Plan) -> Result<()> {
-        let spec = &mut plan.spec;
-        // Even a copy without records needs the ranges, for a later untrim.
-        if spec.mode == RestoreMode::Untrim || spec.end == Offset::ZERO {
-            return plan.find_pieces();
-        }
-        let name = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.clone() };
-        let state = match spec.as_of == self.as_of {
-            true => self.state_of(&name).await?,
-            false => self.restores.source_at_log_time(&name, spec.as_of).await?.state,
-        };
-        spec.extension.aborted = state.transactions().aborted.get(&spec.source).cloned();
-        spec.extension.first_undecided = state.transactions().first_undecided.get(&spec.source).copied();
-        plan.finder.add_state(&state, spec.source);
-        plan.find_pieces()
     }
 
     /// Makes a copy start with the whole batch that holds its first record.
