@@ -128,9 +128,6 @@ impl Inventory {
 
     /// Returns whether an instant restore has been archived since this inventory was taken. A later one sees the run's horizon.
     pub(super) async fn has_new_references(&self, store: &Store) -> Result<bool> {
-        if !duramen_failpoint::applies("rule.refresh_references") {
-            return Ok(false);
-        }
         let names = Vec::from_iter(self.branches.keys().cloned());
         for (known, view) in self.branches.values().zip(BranchView::open_all(store, &names).await?) {
             for shard in view.shard_ids() {
