@@ -22,7 +22,11 @@ impl ArchiveTask {
             let mut periods = BTreeMap::new();
             for (shard, end) in parent.shard_ids().zip(&cut.shards) {
                 // A closed timestamp doesn't cover a position that omits archived entries.
-                let omits = history.cut_at_time(&parent.readable(shard).await?, cut.time).await? > end.end;
+                let omits = match history.cut_at_time(&parent.readable(shard).await?, cut.time).await {
+                    // The position may have been chosen to avoid that damage.
+                    Err(error) if error.is_damage() => true,
+                    found => found? > end.end,
+                };
                 let complete_through = if omits { end.time } else { end.time.max(closed) };
                 periods.insert(shard, complete_through.next()..=cut.time);
             }
