@@ -125,21 +125,31 @@ def archived_ends(node):
     return {shard["shard"]: shard["archived"] for shard in node.ctl_json("archive", "status")[0]["shards"]}
 
 
-@pytest.mark.parametrize("has_position", [False, True])
-def test_offsets_that_their_group_has_lost_return_to_it(node, client, topic, has_position):
+def position(ends):
+    return "--target-position=" + ",".join(f"{shard}:{end}" for shard, end in ends.items())
+
+
+@pytest.mark.parametrize("has_position, is_damaged", [(False, False), (True, False), (True, True)])
+def test_offsets_that_their_group_has_lost_return_to_it(node, client, topic, has_position, is_damaged):
     groups = numbered("group", 4)
     for name in "early", topic:
         node.append(name, ["x"])
     for group in groups:
         client.commit(group, "early", 1)
-    ends = archived_ends(node)
+    ends, early = archived_ends(node), set(node.archive.glob("main/*/segments/*"))
     for group in groups:
         client.commit(group, topic, 1)
     append_archived(node, topic)
     target = "--latest-per-shard"
     if has_position:
         ends[shard_of(node, topic)] = archived_ends(node)[shard_of(node, topic)]
-        target = "--target-position=" + ",".join(f"{shard}:{end}" for shard, end in ends.items())
+        target = position(ends)
+    if is_damaged:
+        own = f"shard-{shard_of(node, topic):04}"
+        node.kill()
+        for segment in set(node.archive.glob("main/*/segments/*")) - early:
+            if own not in segment.parts:
+                segment.unlink()
     found = lose_disk(node, target)["not_in_group"]
     assert (found["topic"], found["partitions"]) == (topic, [0])
     wait_for("the offsets", lambda: all(topic in node.ctl("--json", "group", "describe", group) for group in groups))
@@ -217,6 +227,27 @@ def test_partial_deletion_is_reported_after_the_journal_has_evicted_it(node, cli
     client.delete(topic)
     client.create(topic, PARTITIONS)
     assert client.values(topic, 2) == []
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_restore_does_not_take_partitions_from_a_later_deletion(node, client, topic, is_recreated):
+    values = filled_topic(client, topic)
+    shard = shard_of(node, topic)
+    node.ctl("archive", "flush")
+    client.delete(topic)
+    evict_events(node, client, shard)
+    archive_shard(node, shard)
+    assert set(lose_disk(node)) == {"outdated"}
+    [before] = [event["just_before"] for event in node.ctl_json("stream", "history", topic) if event["kind"] == "deleted"]
+    if is_recreated:
+        client.create(topic, PARTITIONS)
+    else:
+        node.ctl("stream", "restore", topic)
+    for index in range(PARTITIONS):
+        client.trim(topic, client.produce(topic, batch(["later"]), index), index)
+    client.delete(topic)
+    node.ctl("stream", "restore", topic, "--as-of", before)
+    assert [client.values(topic, index) for index in range(PARTITIONS)] == values
 
 
 def last_restore_state(node, topic):

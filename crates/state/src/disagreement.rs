@@ -4,11 +4,12 @@
 //! partition proves that this shard has lost entries if it has a version that the shard has never issued.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use duramen_types::kafka::Topic;
 use duramen_types::{HybridTime, ShardId, StreamConfig, StreamId, StreamName, TenantName, shard_of};
 
-use crate::{Restore, ShardState, Stream};
+use crate::{Change, Restore, ShardState, Stream};
 
 /// Partitions of one topic that disagree with the shard of its partition 0 in the same way.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,9 +158,20 @@ fn check_partition(
         })
     };
     Some(match restore.filter(is_lost) {
-        Some(job) => DisagreementKind::RestoredAlone(job.spec.as_of),
+        Some(job) => DisagreementKind::RestoredAlone(time_of_topic(first, job)),
         None => DisagreementKind::NewerDescription(topic.clone(), stream.config.clone()),
     })
+}
+
+/// The time to which a partition's job has restored its topic. The job's own time may follow the deletion of partition 0.
+fn time_of_topic(first: &ShardState, job: &Restore) -> HybridTime {
+    let Restore { spec, .. } = job;
+    let name = spec.source_name.topic();
+    let mut events = first.journal.events().filter(|event| event.time <= spec.as_of);
+    match events.find(|event| event.name == name && event.tenant == spec.tenant) {
+        Some(last) if last.change == Change::Deleted => last.time.before(Duration::from_micros(1)),
+        _ => spec.as_of,
+    }
 }
 
 /// Checks a partition that `topic` should have. `restore` is the job that partition 0 comes from.

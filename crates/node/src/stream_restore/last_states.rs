@@ -1,6 +1,6 @@
 //! The partitions of a deleted topic, each just before its own deletion.
 //!
-//! Partition 0 is deleted first. Each of the others accepts appends, cursor commits and trims until the deletion has reached its shard.
+//! Partition 0 is deleted first. Each of the others accepts appends and cursor commits until the deletion has reached its shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,9 @@ use crate::stream_history::just_before;
 pub(super) struct LastStates(BTreeMap<ShardId, BTreeMap<StreamName, Source>>);
 
 impl LastStates {
-    /// The partition before its first deletion after `as_of`, if it has one. `events` are those of the topic in the partition's shard,
-    /// newest first.
+    /// The partition before its first deletion after `as_of`. `events` are those of the topic in the partition's shard, newest first.
+    ///
+    /// `None` if a restore comes first. A cluster restore has then lost the partition's deletion, and any later one is unrelated.
     ///
     /// Transactions that were undecided at `as_of` count as aborted. The swap of an undelete adds those that have committed since.
     pub(super) async fn get(
@@ -31,13 +32,11 @@ impl LastStates {
         let shard = restores.local.shards.route_stream(partition);
         let id = shard.id();
         if !self.0.contains_key(&id) {
-            let deletions = events.iter().filter(|event| {
-                event.change == Change::Deleted && event.time > as_of && event.name.as_partition().is_some()
-            });
-            // The earliest deletion of a name replaces its later ones.
-            let times = BTreeMap::from_iter(deletions.map(|event| (&event.name, just_before(event.time))));
-            let streams = Vec::from_iter(times.into_iter().map(|(name, time)| {
-                (StreamRef { tenant: partition.tenant.clone(), name: name.clone() }, time)
+            let streams = Vec::from_iter(first_deletions(events, as_of).map(|event| {
+                (
+                    StreamRef { tenant: event.tenant.clone(), name: event.name.clone() },
+                    just_before(event.time),
+                )
             }));
             let mut states = restores.reads.as_of.streams_at_log_times(shard, &streams).await?;
             restores.reads.as_of.end_all_transactions(&mut states, as_of).await?;
@@ -48,4 +47,16 @@ impl LastStates {
         }
         Ok(self.0[&id].get(&partition.name).cloned())
     }
+}
+
+/// The deletions that end the further partitions of the time `as_of`.
+fn first_deletions(events: &[Event], as_of: HybridTime) -> impl Iterator<Item = &Event> {
+    let mut ends = BTreeMap::new();
+    for event in events.iter().rev().filter(|event| event.time > as_of && event.name.as_partition().is_some())
+    {
+        if matches!(event.change, Change::Deleted | Change::Restored(_)) {
+            ends.entry(&event.name).or_insert(event);
+        }
+    }
+    ends.into_values().filter(|event| event.change == Change::Deleted)
 }

@@ -119,10 +119,14 @@ pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
 impl Plan {
     /// `source` is the state of the source's shard at `as_of`, and `now` is the current state of the target's shard. Without `source`, it
     /// plans the untrim of a partition that was added after that time.
+    ///
+    /// `last` has the same stream just before its deletion, and supplies the tail, the cursors and the transactions. Its trims are ignored,
+    /// because retention may have made them while the deletion was delayed.
     pub(super) fn new(
         request: &RestoreRequest,
         as_of: HybridTime,
         source: Option<&ShardState>,
+        last: Option<&Source>,
         now: &ShardState,
         events: Vec<Event>,
     ) -> Result<Self> {
@@ -138,6 +142,8 @@ impl Plan {
         let past_state = source.unwrap_or(now);
         let (past_id, past) =
             find(past_state, &request.stream).ok_or_else(|| missing_at(&request.stream, as_of))?;
+        let last_state = last.map_or(past_state, |last| &last.state);
+        let last_stream = last_state.stream(past_id).expect("the last state has the same stream");
         let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
         let past_topic = past_state.kafka().topics.of(past_id, past);
         let mut topic = restored_topic(request, &past_topic, live_topic.as_deref())?;
@@ -146,8 +152,8 @@ impl Plan {
             topic.topic.config.remember_compaction();
         }
         check_has_originals(request, now)?;
-        topic.until_deletion |=
-            deletion_of(&events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
+        topic.until_deletion |= mode != RestoreMode::Untrim
+            && deletion_of(&events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
         let readable = source.map_or(Offset::ZERO, |_| past.trimmed);
         let mut first = request.from_offset.unwrap_or(readable);
         let mut extension = RestoreExtension::default();
@@ -156,7 +162,7 @@ impl Plan {
         // The version of the source whose tail and settings the restored stream gets.
         let (id, latest) = match mode {
             RestoreMode::Untrim => live.ok_or_else(|| cannot_untrim(&target, as_of))?,
-            _ => (past_id, past),
+            _ => (past_id, last_stream),
         };
         extension.is_instant = mode != RestoreMode::Copy
             && request.rate.is_none_or(|rate| rate == 0)
@@ -165,6 +171,7 @@ impl Plan {
         extension.live_reverted = live_layout.reverted().clone();
         extension.reverted = past_state.layout(past_id).reverted().clone();
         let mut finder = PieceFinder::new(&events);
+        last.iter().for_each(|last| finder.add_state(&last.state, past_id));
         finder.add_state(past_state, past_id);
         let mut layout =
             source.map_or_else(|| Layout::stored(id, None), |source| source.compaction().layout(past_id));
@@ -215,10 +222,13 @@ impl Plan {
         }
         // Even a copy without records needs the ranges, for a later untrim.
         if mode != RestoreMode::Untrim && latest.next > Offset::ZERO {
-            extension.aborted = past_state.transactions().aborted.get(&id).cloned();
-            extension.first_undecided = past_state.transactions().first_undecided.get(&id).copied();
+            extension.aborted = last_state.transactions().aborted.get(&id).cloned();
+            extension.first_undecided = last_state.transactions().first_undecided.get(&id).copied();
         }
         let end = latest.next;
+        // A job's time must cover its records and their visibility. Otherwise it is that of the topic, which a repeated restore needs.
+        let later =
+            last.filter(|_| end > past.next || past_state.transactions().first_undecided.contains_key(&id));
         if request.from_offset.is_some() && !(readable..=end).contains(&first) {
             let message =
                 format!("stream {}: offset {first} was not readable at {}", request.stream, rfc3339(as_of));
@@ -236,8 +246,8 @@ impl Plan {
         let cursors = match live {
             Some((_, live)) if continues_live && !request.restore_cursors => &live.cursors,
             _ => {
-                topic.metadata = past_state.kafka().metadata.of_stream(past_id);
-                &past.cursors
+                topic.metadata = last_state.kafka().metadata.of_stream(past_id);
+                &last_stream.cursors
             }
         };
         let cursors = cursors.iter().map(|(name, cursor)| (name.clone(), cursor.offset.min(end))).collect();
@@ -250,7 +260,7 @@ impl Plan {
             continues_live,
             source_name: request.stream.name.clone(),
             source: id,
-            as_of,
+            as_of: later.map_or(as_of, |last| last.time),
             base: first,
             first,
             end,
@@ -264,7 +274,7 @@ impl Plan {
                 retention: past.config.retention.looser(latest.config.retention),
                 ..latest.config.clone()
             },
-            was_fenced: past.fencing_token.is_some(),
+            was_fenced: last_stream.fencing_token.is_some(),
             rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
             hold: None,
             extension,

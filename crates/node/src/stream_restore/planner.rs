@@ -92,7 +92,13 @@ impl<'a> Planner<'a> {
                 self.lacks_events |= evicted > Some(self.as_of);
                 events
             };
-            let plan = NewPlan { request, as_of: self.as_of, source: Some(&source.state), events: &events };
+            let plan = NewPlan {
+                request,
+                as_of: self.as_of,
+                source: Some(&source.state),
+                last: None,
+                events: &events,
+            };
             let mut first = restores.states().query(&request.target(), plan).await??;
             let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
             (0..jobs).try_for_each(|index| {
@@ -163,15 +169,23 @@ impl<'a> Planner<'a> {
         request.new_name = Some(parent.name.partition(index));
         request.as_of = (!topic.until_deletion).then_some(self.as_of);
         request.restore_cursors = parent.extension.restores_cursors;
-        self.needs_all_events = topic.until_deletion;
+        if topic.until_deletion
+            && !std::mem::replace(&mut self.needs_all_events, true)
+            && std::mem::take(&mut self.lacks_events)
+        {
+            self.events.clear();
+        }
         let events = self.events_of(&request.stream).await?;
         let until_deletion = topic.until_deletion && index < topic.topic.config.partitions;
-        let source = self.source_of(&request.stream, until_deletion).await?;
+        let (source, last) = self.sources_of(&request.stream, until_deletion).await?;
         let present = self.restores.states().known_of(&request.target()).await?;
         let mut plan = if source.is_some() || is_untrim {
             let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
             let source = source.as_ref().map(|source| &*source.state);
-            present.query(&request.target(), NewPlan { request: &request, as_of, source, events: &events })?
+            present.query(
+                &request.target(),
+                NewPlan { request: &request, as_of, source, last: last.as_ref(), events: &events },
+            )?
         } else {
             present.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
         };
@@ -200,8 +214,13 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// The state in which the partition belongs to the source topic. Its events must be loaded.
-    async fn source_of(&mut self, partition: &StreamRef, until_deletion: bool) -> Result<Option<Source>> {
+    /// The state in which the partition belongs to the source topic, and with `until_deletion` any later one in which it still does.
+    /// Its events must be loaded.
+    async fn sources_of(
+        &mut self,
+        partition: &StreamRef,
+        until_deletion: bool,
+    ) -> Result<(Option<Source>, Option<Source>)> {
         let topic_of =
             |state: &ShardState, stream: &StreamRef| TopicOf.evaluate(state, stream).map(|topic| topic.id);
         let first = self.topic.clone();
@@ -209,13 +228,14 @@ impl<'a> Planner<'a> {
         let belongs = |source: &Source| topic_of(&source.state, partition) == topic;
         let past = Some(Source { time: self.as_of, state: self.state_of(partition).await? }).filter(belongs);
         if !until_deletion {
-            return Ok(past);
+            return Ok((past, None));
         }
         let events = &self.events[&self.restores.local.shards.id_of_stream(partition)];
-        let last = self.last_states.get(self.restores, partition, events, self.as_of).await?;
-        // The partition may have been created after the topic's deletion, or adopted by another topic before its own.
-        let id_of = |source: &Source| LiveId.evaluate(&source.state, partition);
-        Ok(last.filter(|last| belongs(last) || past.as_ref().and_then(id_of) == id_of(last)).or(past))
+        let last = self.last_states.get(self.restores, partition, events, self.as_of).await?.filter(belongs);
+        // The partition may have been created between the topic's deletion and its own.
+        let Some(past) = past else { return Ok((last, None)) };
+        let id = LiveId.evaluate(&past.state, partition);
+        Ok((Some(past), last.filter(|last| LiveId.evaluate(&last.state, partition) == id)))
     }
 
     async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
@@ -421,6 +441,7 @@ struct NewPlan<'a> {
     request: &'a RestoreRequest,
     as_of: HybridTime,
     source: Option<&'a ShardState>,
+    last: Option<&'a Source>,
     events: &'a [Event],
 }
 
@@ -428,7 +449,7 @@ impl StreamQuery for NewPlan<'_> {
     type Response = Result<Plan>;
 
     fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
-        Plan::new(self.request, self.as_of, self.source, state, self.events.to_vec())
+        Plan::new(self.request, self.as_of, self.source, self.last, state, self.events.to_vec())
     }
 }
 
