@@ -3,6 +3,7 @@
 //! Partition 0 is deleted first. Each of the others accepts appends and cursor commits until the deletion has reached its shard.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use duramen_api::{Result, StreamRef};
@@ -11,6 +12,7 @@ use duramen_types::{HybridTime, ShardId, StreamName};
 
 use super::StreamRestores;
 use super::plan::Source;
+use crate::shard_map::ShardRef;
 use crate::stream_history::just_before;
 
 #[derive(Debug, Default)]
@@ -30,23 +32,29 @@ impl LastStates {
         as_of: HybridTime,
     ) -> Result<Option<Source>> {
         let shard = restores.local.shards.route_stream(partition);
-        let id = shard.id();
-        if !self.0.contains_key(&id) {
-            let streams = Vec::from_iter(first_deletions(events, as_of).map(|event| {
-                (
-                    StreamRef { tenant: event.tenant.clone(), name: event.name.clone() },
-                    just_before(event.time),
-                )
-            }));
-            let mut states = restores.reads.as_of.streams_at_log_times(shard, &streams).await?;
-            restores.reads.as_of.end_all_transactions(&mut states, as_of).await?;
-            let sources = streams.into_iter().zip(states);
-            let sources =
-                sources.map(|((stream, time), state)| (stream.name, Source { time, state: Arc::new(state) }));
-            self.0.insert(id, sources.collect());
-        }
-        Ok(self.0[&id].get(&partition.name).cloned())
+        let loaded = match self.0.entry(shard.id()) {
+            Entry::Occupied(loaded) => loaded.into_mut(),
+            Entry::Vacant(missing) => missing.insert(load(restores, shard, events, as_of).await?),
+        };
+        Ok(loaded.get(&partition.name).cloned())
     }
+}
+
+async fn load(
+    restores: &StreamRestores,
+    shard: ShardRef,
+    events: &[Event],
+    as_of: HybridTime,
+) -> Result<BTreeMap<StreamName, Source>> {
+    let stream = |event: &Event| StreamRef { tenant: event.tenant.clone(), name: event.name.clone() };
+    let streams =
+        Vec::from_iter(first_deletions(events, as_of).map(|event| (stream(event), just_before(event.time))));
+    let mut states = restores.reads.as_of.streams_at_log_times(shard, &streams).await?;
+    restores.reads.as_of.end_all_transactions(&mut states, as_of).await?;
+    let sources = streams.into_iter().zip(states);
+    Ok(sources
+        .map(|((stream, time), state)| (stream.name, Source { time, state: Arc::new(state) }))
+        .collect())
 }
 
 /// The deletions that end the further partitions of the time `as_of`.
