@@ -9,11 +9,10 @@ from urllib.request import Request, urlopen
 import pytest
 from batches import batch, numbered
 from cluster import Cluster
-from node import BINARIES, CLIENT_PORT, Node
+from node import CLIENT_PORT, Node
 from processes import ENVIRONMENT, wait_for
 from raw import EARLIEST, RawClient
 from store import Store
-from test_disk_loss import archived_ends, lose_disk, position, shard_of
 from transactional import RawProducer, read_committed
 
 PARTITIONS = 1000
@@ -108,29 +107,3 @@ def test_copy_counts_the_racing_records_that_it_omits_because_of_a_transaction(t
         RawProducer(client, "app").write(topic, "new").commit()
         assert f"omits {racing:,} records" in node.ctl("stream", "restore", topic, "--as", "exact")
         assert read_committed(node, "exact").count("racing") == 0
-
-
-@pytest.mark.parametrize("racing", [[], ["racing"]])
-def test_suggested_command_repeats_an_undelete_that_partition_0_has_lost(tmp_path, monkeypatch, racing):
-    if b"FAILPOINTS" not in (BINARIES / "duramen").read_bytes():
-        pytest.skip("it needs failpoints, which only the build for tests has")
-    monkeypatch.setitem(ENVIRONMENT, "FAILPOINTS", "topics.propagate=return")
-    names = (f"topic-{number}" for number in count())
-
-    def attempt():
-        topic = next(names)
-        node.ctl("stream", "create", topic, "--partitions=2")
-        node.append(f"{topic}~1", ["old"])
-        shard = shard_of(node, topic)
-        client.delete(topic)
-        appended = [call(node, "POST", f"{topic}~1/records", {"records": [{"value": value}]}) for value in racing]
-        return all(appended) and (topic, shard)
-
-    with Node(tmp_path) as node, RawClient(node.kafka) as client:
-        topic, shard = wait_for("an append during a deletion", attempt)
-        wait_for("the partition's deletion", lambda: not call(node, "GET", f"{topic}~1"))
-        before = archived_ends(node)
-        node.ctl("stream", "restore", topic)
-        found = lose_disk(node, position(archived_ends(node) | {shard: before[shard]}))
-        node.ctl(*found["restored_alone"]["message"].split("`")[1].split()[1:], "--yes")
-        assert read_committed(node, topic) == ["old", *racing]

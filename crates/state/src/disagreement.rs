@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_types::kafka::Topic;
 use duramen_types::{HybridTime, ShardId, StreamConfig, StreamId, StreamName, TenantName, shard_of};
 
-use crate::{Change, Restore, ShardState, Stream};
+use crate::{Change, Event, Restore, ShardState, Stream};
 
 /// Partitions of one topic that disagree with the shard of its partition 0 in the same way.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,11 +167,12 @@ fn check_partition(
 fn time_of_topic(first: &ShardState, job: &Restore) -> HybridTime {
     let Restore { spec, .. } = job;
     let name = spec.source_name.topic();
-    let mut events = first.journal.events().filter(|event| event.time <= spec.as_of);
-    match events.find(|event| event.name == name && event.tenant == spec.tenant) {
-        Some(last) if last.change == Change::Deleted => last.time.before(Duration::from_micros(1)),
-        _ => spec.as_of,
-    }
+    let period = spec.topic.as_ref().map_or(spec.as_of, |restored| restored.topic.id.0)..=spec.as_of;
+    let is_own =
+        |event: &&Event| event.name == name && event.tenant == spec.tenant && period.contains(&event.time);
+    let since_restore = first.journal.events().filter(is_own).take_while(|event| event.restored().is_none());
+    let deletion = since_restore.filter(|event| event.change == Change::Deleted).last();
+    deletion.map_or(spec.as_of, |event| event.time.before(Duration::from_micros(1)))
 }
 
 /// Checks a partition that `topic` should have. `restore` is the job that partition 0 comes from.

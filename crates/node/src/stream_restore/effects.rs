@@ -23,6 +23,8 @@ const OPEN_WARNING: &str = "Transactions were undecided at the deletion. Those t
                             those that are still open are aborted.";
 const MAY_OMIT_WARNING: &str = "The restore may omit records that were appended between that time and the deletion, and reuse their offsets. \
                                 They can't be counted, because the recent history doesn't reach back that far.";
+const LOST_DELETION_WARNING: &str = "A recovery of the cluster has lost the deletion of some partitions, so the restore omits any records \
+                                     that they accepted after that time. To find such records, read the partitions as of a later time.";
 
 /// What a restore would do.
 pub(super) struct Effects<'a> {
@@ -32,6 +34,8 @@ pub(super) struct Effects<'a> {
     pub(super) omitted: u64,
     /// The history lacks events after the restored time, so `omitted` may be too low.
     pub(super) may_omit: bool,
+    /// The history lacks the deletion of a partition, which therefore ends at the restored time.
+    pub(super) lacks_deletions: bool,
     /// An upper bound for the displaced `local` records of the source that were dropped because it was deleted.
     pub(super) dropped: u64,
     /// The cursors that get the first offset of a partition in which they had none.
@@ -55,6 +59,7 @@ impl Effects<'_> {
         if self.may_omit && self.omitted == 0 && first.spec.mode == RestoreMode::Undelete {
             warnings.push(MAY_OMIT_WARNING.to_owned());
         }
+        warnings.extend(self.lacks_deletions.then(|| LOST_DELETION_WARNING.to_owned()));
         if detail == Detail::Full {
             self.warn_about_records(&mut warnings);
             self.warn_about_consumers(&mut warnings);

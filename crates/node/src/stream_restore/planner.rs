@@ -14,7 +14,7 @@ use duramen_types::{
 use futures::future::BoxFuture;
 
 use super::effects::{Effects, count_deleted, deletion_after};
-use super::last_states::LastStates;
+use super::last_states::{DeletedTopic, LastStates};
 use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, links, partitioner, revert};
 use crate::cluster::TopicStates;
@@ -39,13 +39,15 @@ pub(super) struct Planner<'a> {
     as_of: HybridTime,
     /// The states at the restored time.
     states: BTreeMap<ShardId, Arc<ShardState>>,
-    last_states: LastStates,
+    pub(super) last_states: LastStates,
     /// The events of the source's partitions, newest first.
     events: BTreeMap<ShardId, Vec<Event>>,
     /// Some of the events after the restored time are unknown.
     lacks_events: bool,
     /// The events say where each deleted partition has ended, so they are loaded however many there are.
     needs_all_events: bool,
+    /// A cluster restore has lost a partition's deletion, and its end is unknown.
+    lacks_deletions: bool,
     /// The groups that consume the live topic.
     groups: Option<BTreeSet<CursorName>>,
     /// The cursors that any partition had at the restored time.
@@ -65,6 +67,7 @@ impl<'a> Planner<'a> {
             events: BTreeMap::new(),
             lacks_events: false,
             needs_all_events: false,
+            lacks_deletions: false,
             groups: None,
             past_cursors: None,
             rewound: BTreeSet::new(),
@@ -148,6 +151,7 @@ impl<'a> Planner<'a> {
                 omitted,
                 // Without a time, the restore starts just before the deletion of partition 0. The others were deleted later.
                 may_omit: self.lacks_events && (request.as_of.is_some() || jobs > 1),
+                lacks_deletions: self.lacks_deletions,
                 dropped,
                 rewound: &self.rewound,
                 rescued,
@@ -169,15 +173,8 @@ impl<'a> Planner<'a> {
         request.new_name = Some(parent.name.partition(index));
         request.as_of = (!topic.until_deletion).then_some(self.as_of);
         request.restore_cursors = parent.extension.restores_cursors;
-        if topic.until_deletion
-            && !std::mem::replace(&mut self.needs_all_events, true)
-            && std::mem::take(&mut self.lacks_events)
-        {
-            self.events.clear();
-        }
+        let (source, last) = self.sources_of(index, topic).await?;
         let events = self.events_of(&request.stream).await?;
-        let until_deletion = topic.until_deletion && index < topic.topic.config.partitions;
-        let (source, last) = self.sources_of(&request.stream, until_deletion).await?;
         let present = self.restores.states().known_of(&request.target()).await?;
         let mut plan = if source.is_some() || is_untrim {
             let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
@@ -214,28 +211,35 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// The state in which the partition belongs to the source topic, and with `until_deletion` any later one in which it still does.
-    /// Its events must be loaded.
+    /// The state in which a further partition belongs to the source topic, and any later one up to which `restore` covers it.
     async fn sources_of(
         &mut self,
-        partition: &StreamRef,
-        until_deletion: bool,
+        index: u32,
+        restore: &TopicRestore,
     ) -> Result<(Option<Source>, Option<Source>)> {
         let topic_of =
             |state: &ShardState, stream: &StreamRef| TopicOf.evaluate(state, stream).map(|topic| topic.id);
-        let first = self.topic.clone();
+        let (first, partition) = (self.topic.clone(), &Partition::new(&self.topic, index).stream);
         let topic = topic_of(&*self.state_of(&first).await?, &first);
         let belongs = |source: &Source| topic_of(&source.state, partition) == topic;
         let past = Some(Source { time: self.as_of, state: self.state_of(partition).await? }).filter(belongs);
-        if !until_deletion {
+        let partitions = restore.topic.config.partitions;
+        if !restore.until_deletion || index >= partitions {
             return Ok((past, None));
         }
+        if !std::mem::replace(&mut self.needs_all_events, true) && std::mem::take(&mut self.lacks_events) {
+            self.events.clear();
+        }
+        self.events_of(partition).await?;
         let events = &self.events[&self.restores.local.shards.id_of_stream(partition)];
-        let last = self.last_states.get(self.restores, partition, events, self.as_of).await?.filter(belongs);
+        let deleted = DeletedTopic { name: &first, partitions, as_of: self.as_of };
+        let last = self.last_states.get(self.restores, deleted, partition, events).await?.filter(belongs);
         // The partition may have been created between the topic's deletion and its own.
         let Some(past) = past else { return Ok((last, None)) };
         let id = LiveId.evaluate(&past.state, partition);
-        Ok((Some(past), last.filter(|last| LiveId.evaluate(&last.state, partition) == id)))
+        let last = last.filter(|last| LiveId.evaluate(&last.state, partition) == id);
+        self.lacks_deletions |= last.is_none();
+        Ok((Some(past), last))
     }
 
     async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
@@ -338,10 +342,11 @@ impl<'a> Planner<'a> {
     /// Keeps `--restore-cursors` from removing the offset of a consumer that existed at the restored time, but had committed only in other
     /// partitions. Without an offset, it could start at the tail and skip new records.
     async fn complete_restored_cursors(&mut self, plan: &mut Plan) -> Result<()> {
-        let Some(live) = plan.live.as_ref().filter(|_| plan.spec.extension.restores_cursors) else {
+        let both = plan.live.as_ref().zip(plan.spec.topic.as_ref());
+        let Some((live, restore)) = both.filter(|_| plan.spec.extension.restores_cursors) else {
             return Ok(());
         };
-        let past = self.past_cursors().await?;
+        let past = self.past_cursors(restore).await?;
         let missing =
             live.cursors.keys().filter(|name| past.contains(*name) && !plan.cursors.contains_key(*name));
         for name in missing.cloned().collect::<Vec<_>>() {
@@ -351,17 +356,17 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    async fn past_cursors(&mut self) -> Result<&BTreeSet<CursorName>> {
+    async fn past_cursors(&mut self, restore: &TopicRestore) -> Result<&BTreeSet<CursorName>> {
         if self.past_cursors.is_none() {
             let topic = self.topic.clone();
-            let count = TopicOf
-                .evaluate(&*self.state_of(&topic).await?, &topic)
-                .map_or(0, |found| found.config.partitions);
-            let mut names = BTreeSet::new();
-            for index in 0..count {
-                let partition = Partition::new(&topic, index).stream;
+            let mut names = BTreeSet::from_iter(
+                CursorOffsets.evaluate(&*self.state_of(&topic).await?, &topic).into_keys(),
+            );
+            for index in 1..restore.topic.config.partitions {
+                let (past, last) = self.sources_of(index, restore).await?;
+                let Some(source) = last.or(past) else { continue };
                 names.extend(
-                    CursorOffsets.evaluate(&*self.state_of(&partition).await?, &partition).into_keys(),
+                    CursorOffsets.evaluate(&source.state, &Partition::new(&topic, index).stream).into_keys(),
                 );
             }
             self.past_cursors = Some(names);

@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_state::{Change, Layout, ShardState};
-use duramen_types::kafka::{RestoreTotals, TopicRestore};
-use duramen_types::{ControlOp, HybridTime, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
+use duramen_types::kafka::{KafkaOp, RestoreTotals, Topic, TopicRestore};
+use duramen_types::{
+    ControlOp, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, RestoreState, StreamId,
+};
 use futures::future::{BoxFuture, join_all};
 
 use super::StreamRestores;
@@ -25,7 +27,7 @@ use super::planner::Planner;
 use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
 use crate::query::StreamQuery;
-use crate::query::stream::{OriginalsOf, RunningJob, RunningRestore};
+use crate::query::stream::{LiveId, OriginalsOf, RunningJob, RunningRestore, TopicOf};
 use crate::stream_history::{as_totals, describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
@@ -141,6 +143,8 @@ impl<'a> Partitions<'a> {
             if has_cancellation(&states, &self.target(0), began) {
                 return Ok(Start::Cancelled);
             }
+            self.finish_deletion(&states).await?;
+            self.planner.last_states.forget_leftovers();
             let mut begins = Vec::new();
             for index in 1..self.topic.jobs {
                 match self.job(&states, index) {
@@ -162,6 +166,28 @@ impl<'a> Partitions<'a> {
                 _ => Ok(Start::Complete),
             }
         })
+    }
+
+    /// Deletes the partitions that have outlived their topic, before an undelete plans them. A cluster restore can lose their deletions
+    /// and keep the parent. Their jobs would discard whatever they accept after the plan.
+    async fn finish_deletion(&self, states: &TopicStates<'_>) -> Result<()> {
+        let Topic { id, version, .. } = self.topic.topic;
+        let keeps_new = self.parent.extension.keep_new.is_some();
+        let is_leftover = |own: Topic| own.version < version && (own.id == id || !keeps_new);
+        for index in (1..self.topic.jobs).filter(|_| self.parent.mode == RestoreMode::Undelete) {
+            let partition = self.target(index);
+            if let Some(stream) = states.query(&partition, LiveId)
+                && states.query(&partition, TopicOf).is_some_and(is_leftover)
+                && self.job(states, index).is_none()
+            {
+                self.restores
+                    .catalog
+                    .change(&partition, KafkaOp::DeletePartition { stream, version }.into())
+                    .await?;
+                self.restores.states().sync(&self.restores.local.shards.route_stream(&partition)).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn have_begun(&self, id: StreamId) -> Result<bool> {
