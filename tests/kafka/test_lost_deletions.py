@@ -96,6 +96,8 @@ def test_restore_warns_if_another_topic_has_adopted_a_partition(node, client):
     client.produce(topic, batch(["new"]), 1)
     assert "lost the deletion" in node.ctl("stream", "restore", topic, "--as-of", before, "--as", "copy")
     assert read_committed(node, "copy") == ["old", "old"]
+    assert "lost the deletion" not in node.ctl("stream", "restore", topic, "--keep-new")
+    assert sorted(read_committed(node, topic)) == ["new", "old", "old", "racing"]
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])
@@ -111,6 +113,33 @@ def test_suggested_command_repeats_an_undelete_that_partition_0_has_lost(node, c
     found = lose_disk(node, position(archived_ends(node) | {shard: before[shard]}))
     node.ctl(*found["restored_alone"]["message"].split("`")[1].split()[1:], "--yes")
     assert sorted(read_committed(node, topic)) == ["old", "old", "racing"]
+
+
+@pytest.mark.parametrize("options", [[], ["--keep-new"]], ids=" ".join)
+def test_repeated_undelete_keeps_the_changes_of_a_partition_that_was_restored_alone(node, client, group, options):
+    topic, shard = delete_during(node, client, lambda *_: True)
+    if options:
+        node.append(topic, ["new"])
+    before = archived_ends(node)
+    node.ctl("stream", "restore", topic, *options)
+    client.commit(group, topic, 1, 1)
+    if options:
+        client.produce(topic, batch(["later"]), 1)
+    assert "restored_alone" in lose_disk(node, position(archived_ends(node) | {shard: before[shard]}))
+    node.ctl("stream", "restore", topic, *options)
+    assert node.ctl_json("cursor", "get", f"{topic}~1", group)[0]["offset"] == 1
+    assert ("later" in read_committed(node, topic)) == bool(options)
+
+
+def test_copy_omits_what_a_partition_accepted_as_a_part_of_the_undeleted_topic(node, client):
+    topic, shard = delete_during(node, client, append_racing)
+    ends = {found["shard"]: found["archived"] for found in node.ctl_json("archive", "status")[0]["shards"]}
+    before = just_before_deletion(node, topic)
+    node.ctl("stream", "restore", topic)
+    lose_disk(node, position(ends | {shard: archived_ends(node)[shard]}))
+    node.append(f"{topic}~1", ["later"])
+    node.ctl("stream", "restore", topic, "--as-of", before, "--as", "copy")
+    assert "later" not in read_committed(node, "copy")
 
 
 def test_restored_cursors_include_one_that_began_during_the_deletion(node, client, group):

@@ -186,6 +186,12 @@ impl<'a> Planner<'a> {
         } else {
             present.query(&request.target(), EmptyPlan { request: &request, parent, events: &events })?
         };
+        // If the source is the live stream, the plan counts its later records as kept or discarded.
+        self.lacks_deletions |= topic.until_deletion
+            && index < topic.topic.config.partitions
+            && last.is_none()
+            && source.is_some_and(|source| source.time == self.as_of)
+            && plan.spec.live != Some(plan.spec.source);
         plan.spec.extension.is_instant &= parent.extension.is_instant;
         if let Some(revert) = parent.extension.revert {
             revert::convert(&mut plan, revert)?;
@@ -233,13 +239,16 @@ impl<'a> Planner<'a> {
         self.events_of(partition).await?;
         let events = &self.events[&self.restores.local.shards.id_of_stream(partition)];
         let deleted = DeletedTopic { name: &first, partitions, as_of: self.as_of };
-        let last = self.last_states.get(self.restores, deleted, partition, events).await?.filter(belongs);
+        let last = self.last_states.get(self.restores, deleted, partition, events).await?;
+        // With a later version, it has missed the deletion, and is a part of the undeleted topic or of another one.
+        let is_unchanged = |last: &Source| {
+            TopicOf.evaluate(&last.state, partition).is_some_and(|own| own.version <= self.as_of)
+        };
+        let last = last.filter(belongs).filter(is_unchanged);
         // The partition may have been created between the topic's deletion and its own.
         let Some(past) = past else { return Ok((last, None)) };
         let id = LiveId.evaluate(&past.state, partition);
-        let last = last.filter(|last| LiveId.evaluate(&last.state, partition) == id);
-        self.lacks_deletions |= last.is_none();
-        Ok((Some(past), last))
+        Ok((Some(past), last.filter(|last| LiveId.evaluate(&last.state, partition) == id)))
     }
 
     async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_state::{Change, Layout, ShardState};
-use duramen_types::kafka::{KafkaOp, RestoreTotals, Topic, TopicRestore};
+use duramen_types::kafka::{KafkaOp, RestoreTotals, TopicRestore};
 use duramen_types::{
     ControlOp, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, RestoreState, StreamId,
 };
@@ -169,15 +169,17 @@ impl<'a> Partitions<'a> {
     }
 
     /// Deletes the partitions that have outlived their topic, before an undelete plans them. A cluster restore can lose their deletions
-    /// and keep the parent. Their jobs would discard whatever they accept after the plan.
+    /// and keep the parent. Without `keep_new`, their jobs would discard whatever they accept after the plan.
     async fn finish_deletion(&self, states: &TopicStates<'_>) -> Result<()> {
-        let Topic { id, version, .. } = self.topic.topic;
-        let keeps_new = self.parent.extension.keep_new.is_some();
-        let is_leftover = |own: Topic| own.version < version && (own.id == id || !keeps_new);
-        for index in (1..self.topic.jobs).filter(|_| self.parent.mode == RestoreMode::Undelete) {
+        if self.parent.mode != RestoreMode::Undelete || self.parent.extension.keep_new.is_some() {
+            return Ok(());
+        }
+        // A partition with a later version has not missed that deletion. Its own undelete is what partition 0 has lost.
+        let version = states.query(&self.target(0), LastDeletion).unwrap_or(self.parent.as_of);
+        for index in 1..self.topic.jobs {
             let partition = self.target(index);
             if let Some(stream) = states.query(&partition, LiveId)
-                && states.query(&partition, TopicOf).is_some_and(is_leftover)
+                && states.query(&partition, TopicOf).is_some_and(|own| own.version <= version)
                 && self.job(states, index).is_none()
             {
                 self.restores
@@ -341,6 +343,17 @@ impl StreamQuery for HasForgotten {
 
     fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
         state.journal().evicted() >= Some(self.0)
+    }
+}
+
+/// The time of the name's last deletion, if the journal has it.
+struct LastDeletion;
+
+impl StreamQuery for LastDeletion {
+    type Response = Option<HybridTime>;
+
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        state.journal().last_deletion(&stream.tenant, &stream.name).map(|event| event.time)
     }
 }
 
