@@ -26,7 +26,9 @@ def call(node, method, path, body=None):
     try:
         urlopen(Request(url, body and json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method)).close()
     except HTTPError as error:
-        assert error.code == 404, error.read()
+        # An append to a missing partition would have to create it, which is a bad request.
+        message = error.read().decode()
+        assert error.code == 404 or "only to the existing partitions" in message, message
         return False
     return True
 
