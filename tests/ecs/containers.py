@@ -14,7 +14,7 @@ from typing import Any
 Json = dict[str, Any]
 
 GATEWAY = "10.99.0.1"
-IMAGES = {"0.3.0": Path(os.environ["RELEASED_BINARIES"]), "0.4.0": Path(os.environ["CURRENT_BINARIES"])}
+IMAGES = {"0.4.0": Path(os.environ["RELEASED_BINARIES"]), "0.5.0": Path(os.environ["CURRENT_BINARIES"])}
 # These take the place of the task role and of Amazon S3.
 STORE_VARIABLES = {
     "AWS_ENDPOINT_URL": f"http://{GATEWAY}:9000",

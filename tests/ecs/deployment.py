@@ -67,7 +67,7 @@ class Deployment:
         self._start_store(cleanup)
         self.ecs = cleanup.enter_context(closing(Scheduler(self.directory, secrets, network)))
         self._environment = os.environ | {
-            "PATH": f"{IMAGES['0.4.0']}:{os.environ['PATH']}",
+            "PATH": f"{IMAGES['0.5.0']}:{os.environ['PATH']}",
             "NO_PROXY": "*",
             # Only the AWS CLI sees this, because the provider is already running.
             "AWS_ENDPOINT_URL_ECS": self.ecs.url,

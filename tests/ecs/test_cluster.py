@@ -158,7 +158,7 @@ class ClusterTest(unittest.TestCase):
         wait_for("no alarm", lambda: not alarms.firing())
 
     def released_single_node_passes_its_health_checks(self) -> None:
-        self.deployment.set(subnet_ids=SUBNETS[:1], image="registry.example/duramen:0.3.0")
+        self.deployment.set(subnet_ids=SUBNETS[:1], image="registry.example/duramen:0.4.0")
         self.deployment.follow_readme("Build")
         wait_for("a healthy task", lambda: self.ecs.nodes and self.ecs.nodes["duramen-1"].container.passes_health_check())
         wait_for("a ready node", lambda: self.deployment.load_balancer_probe("duramen-1") == 200)
@@ -172,21 +172,21 @@ class ClusterTest(unittest.TestCase):
         self.assertEqual([member["voter"] for member in self.deployment.members()], [True] * 3)
 
     def unreachable_node_delays_a_manual_upgrade(self) -> None:
-        self.deployment.apply(image="registry.example/duramen:0.4.0", rolling_restart=False)
+        self.deployment.apply(image="registry.example/duramen:0.5.0", rolling_restart=False)
         self.ecs.nodes["duramen-3"].container.set_link("down")
         self.restart_without_waiting()
-        self.assertEqual((self.ecs.updates, self.images()), ([], {"0.3.0"}))
+        self.assertEqual((self.ecs.updates, self.images()), ([], {"0.4.0"}))
         self.ecs.nodes["duramen-3"].container.set_link("up")
         self.deployment.run('eval "$(terraform output -raw rolling_restart_command)"')
-        self.assertEqual((self.ecs.updates, self.images()), (SERVICES, {"0.4.0"}))
+        self.assertEqual((self.ecs.updates, self.images()), (SERVICES, {"0.5.0"}))
 
     def cluster_rolls_back(self) -> None:
-        self.deployment.apply(image="registry.example/duramen:0.3.0", rolling_restart=True)
-        self.assertEqual((self.ecs.updates, self.images()), (SERVICES, {"0.3.0"}))
+        self.deployment.apply(image="registry.example/duramen:0.4.0", rolling_restart=True)
+        self.assertEqual((self.ecs.updates, self.images()), (SERVICES, {"0.4.0"}))
 
     def cluster_upgrades_and_grows_to_five(self) -> None:
-        self.deployment.apply(image="registry.example/duramen:0.4.0", subnet_ids=SUBNETS)
-        self.assertEqual((self.ecs.updates, self.images()), (SERVICES, {"0.4.0"}))
+        self.deployment.apply(image="registry.example/duramen:0.5.0", subnet_ids=SUBNETS)
+        self.assertEqual((self.ecs.updates, self.images()), (SERVICES, {"0.5.0"}))
         self.assertEqual([member["voter"] for member in self.deployment.members()], [True] * 5)
 
     def finalize_raises_the_feature_level(self) -> None:

@@ -39,7 +39,7 @@ impl FeatureLevel {
     /// The level from which topics may mirror those of a Kafka cluster.
     pub const MIRRORING: Self = Self(3);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 
     /// A level that this release may not support, such as one that a peer announces.
     pub const fn new(level: u16) -> Self {
@@ -73,7 +73,8 @@ impl FeatureLevel {
             0 | 1 => "any release",
             2 => "release 0.3.0 or newer",
             3 => "release 0.4.0 or newer",
-            _ => "a release that is newer than 0.4.0",
+            4 => "release 0.5.0 or newer",
+            _ => "a release that is newer than 0.5.0",
         }
     }
 

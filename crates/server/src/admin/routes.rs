@@ -37,7 +37,7 @@ routes! {
         details: "It runs no checks, so a problem that a restart can't fix, such as a full disk, doesn't get the process killed.",
         response: "A [Health](#health) object without `condition` and `checks`. A caller without the `observe` permission gets \
             `{\"condition\":\"ok\",\"checks\":[]}` instead.",
-        example_response: r#"{"status":"ok","version":"0.4.0","uptime_seconds":2.97}"#,
+        example_response: r#"{"status":"ok","version":"0.5.0","uptime_seconds":2.97}"#,
     }
     get "/health" => super::health, {
         permission: Permission::Public,
@@ -46,7 +46,7 @@ routes! {
             [verification reports, drill reports and keys](../operations/monitoring.md#backup-checks).",
         response: "A [Health](#health) object.",
         unhealthy: "The node is unhealthy.",
-        example_response: r#"{"status":"ok","version":"0.4.0","uptime_seconds":2.99,"condition":"ok","checks":[
+        example_response: r#"{"status":"ok","version":"0.5.0","uptime_seconds":2.99,"condition":"ok","checks":[
   {"name":"data_directory","condition":"ok","duration_seconds":0.008,"detail":"./data is writable"},
   {"name":"shards","condition":"ok","duration_seconds":0.00001,"detail":"this node leads all 2 shards"}]}"#,
     }
@@ -73,7 +73,7 @@ routes! {
         permission: Permission::Observe,
         summary: "Get the status of this node, its shards and its disk.",
         response: "A [Status](#status) object.",
-        example_response: r#"{"version":"0.4.0","node":1,"cluster":"bf6f9a84-62e9-4557-9454-f5721084823d","branch":"main","data":"./data",
+        example_response: r#"{"version":"0.5.0","node":1,"cluster":"bf6f9a84-62e9-4557-9454-f5721084823d","branch":"main","data":"./data",
   "archive":"file:///srv/archive","uptime_seconds":3.0,"time":1798376233851525,
   "shards":[{"shard":1,"term":1,"leader":true,"streams":2,"flushed":6,"committed":6,"applied":6,"archived":0,"local_first":0,
     "time":1798376233851525}],
@@ -85,7 +85,7 @@ routes! {
         details: "A single node reports a cluster of one. The status code is 200 even if the cluster is not healthy.",
         response: "A [ClusterStatus](#clusterstatus) object.",
         example_response: r#"{"cluster":"bf6f9a84-62e9-4557-9454-f5721084823d","healthy":true,"spreading":false,"possibly_lost":[],
-  "nodes":[{"node":1,"address":"127.0.0.1:7701","zone":null,"state":"up","silent_seconds":0.0,"voter":true,"version":"0.4.0",
+  "nodes":[{"node":1,"address":"127.0.0.1:7701","zone":null,"state":"up","silent_seconds":0.0,"voter":true,"version":"0.5.0",
     "leads":2,"behind":0,"available_bytes":80167096320,"sent_bytes":0,"trouble":null}],
   "shards":[{"shard":1,"term":1,"leader":1,
     "replicas":[{"node":1,"voter":true,"received":6,"synced":6,"behind":0,"behind_bytes":0,"behind_seconds":0.0}]}],

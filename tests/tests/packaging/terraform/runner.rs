@@ -45,7 +45,7 @@ fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
         ("client_cidrs", json!(["10.0.0.0/8"]).to_string()),
         ("operator_cidrs", json!(["10.1.0.0/16"]).to_string()),
         ("package", package.to_string()),
-        ("image", "registry.example/duramen:0.4.0".to_owned()),
+        ("image", "registry.example/duramen:0.5.0".to_owned()),
     ];
     variables.retain(|(name, _)| declares(example, name));
     variables

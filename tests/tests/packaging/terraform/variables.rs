@@ -111,7 +111,7 @@ fn valid_values(module: &str) -> Vec<(&'static str, String)> {
         "ecs" => {
             let secret = "{ TOKEN = \"arn:aws:ssm:eu-central-1:123456789012:parameter/token\" }".to_owned();
             let more = vec![
-                ("image", "registry.example/duramen:0.4.0".to_owned()),
+                ("image", "registry.example/duramen:0.5.0".to_owned()),
                 ("verify_policy_arns", policies),
                 ("secrets", secret),
             ];
