@@ -36,15 +36,14 @@ full *arguments:
 quick *arguments:
     PROPTEST_CASES=8 cargo test --workspace --lib --bins -- {{ arguments }}
 
-# Run the full tier's simulations with seeds that the commit hash determines, because fixed seeds find nothing new
+# Run the simulations as CI does, with seeds that the commit hash determines
 sims-of-commit:
     DURAMEN_TESTS=full DURAMEN_SIM_FIRST=$((0x$(git rev-parse HEAD | cut -c1-7))) \
-        cargo test --workspace --test seeded -- histories clusters topics expiry merging references compaction placement
+        cargo test --workspace --test seeded
 
 # Check the protocol models exhaustively
 models:
-    for model in expiry dormancy recover; do python3 -B specs/$model.py || exit; done
-    python3 -B specs/dormancy.py 3 1
+    specs/check
 
 # Simulate compaction with many seeds
 compaction seeds="3000":
@@ -169,3 +168,7 @@ package:
 # Run everything that CI runs, including the tests against MinIO
 ci:
     bash .ci/run
+
+# Run every test and static check, including those that CI omits, and fail if a test is skipped (needs root)
+everything:
+    bash .ci/run --everything

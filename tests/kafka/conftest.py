@@ -13,6 +13,26 @@ from raw import RawClient
 from tenant import Tenant
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--slow-share", metavar="NUMBER/COUNT", help="Of every COUNT slow tests, run only the one at NUMBER modulo COUNT.")
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if share := config.getoption("--slow-share"):
+        number, count = map(int, share.split("/"))
+        slow = [item for item in items if item.get_closest_marker("slow")]
+        omitted = [item for position, item in enumerate(slow) if position % count != number % count]
+        items[:] = [item for item in items if item not in omitted]
+        config.hook.pytest_deselected(items=omitted)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if config.getoption("--slow-share"):
+        for item in terminalreporter.stats.get("deselected", []):
+            terminalreporter.write_line(f"OMITTED {item.nodeid}")
+
+
 @pytest.fixture
 def topic(request: pytest.FixtureRequest) -> str:
     """A name that no other test uses. The topic doesn't exist yet."""

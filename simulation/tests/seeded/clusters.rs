@@ -48,12 +48,12 @@ pub fn run() -> Result<()> {
         println!("{name}: {}", support::seeded(1, || case()?.finish()).context(*name)?);
         return Ok(());
     }
-    if support::setting::<u64>("DURAMEN_SIM_FIRST").is_none() {
-        let step = duramen_testing::sample(24, 1);
-        runner::for_each(0..(cases.len() as u64).div_ceil(step), |number| {
-            println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number * step)?);
-            Ok(())
-        })?;
-    }
+    let step = duramen_testing::sample(24, 1);
+    let count = (cases.len() as u64).div_ceil(step);
+    runner::for_each(0..count, |number| {
+        println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number * step)?);
+        Ok(())
+    })?;
+    println!("{count} of {} scripted cluster scenarios passed", cases.len());
     seeds::play("DURAMEN_SIM_CLUSTER_SEED", support::sample("DURAMEN_SIM_CLUSTERS", 1, 8))
 }

@@ -12,6 +12,7 @@ mod harness;
 mod histories;
 mod placement;
 mod power_cuts;
+mod rules;
 mod runner;
 mod seeds;
 mod store_faults;

@@ -38,7 +38,7 @@ pub fn run() -> Result<()> {
         return play(seed);
     }
     let seeds: u64 = support::sample("DURAMEN_POWER_CUT_SEEDS", 1, 2);
-    runner::for_each(1..seeds + 1, |seed| {
+    runner::for_each(support::seed_range(seeds), |seed| {
         println!("{}", runner::run_child(SEED_VARIABLE, seed)?);
         Ok(())
     })?;

@@ -11,9 +11,10 @@ use crate::{runner, support};
 ///
 /// Every 25th seed runs twice and must give the same history. A failure doesn't stop the run: the error lists all failed seeds.
 pub fn play(variable: &str, count: u64) -> Result<()> {
-    let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(1);
+    let seeds = support::seed_range(count);
+    let first = seeds.start;
     let failed = Mutex::new(BTreeSet::new());
-    runner::for_each(first..first.saturating_add(count), |seed| {
+    runner::for_each(seeds, |seed| {
         if let Err(error) = play_one(variable, seed, (seed - first).is_multiple_of(25)) {
             eprintln!("{error:#}");
             failed.lock().insert(seed);

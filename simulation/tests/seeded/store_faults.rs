@@ -31,8 +31,8 @@ const MAX_ATTEMPTS: u32 = 200;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run() -> Result<()> {
-    let first: u64 = support::setting("DURAMEN_WEATHER_SEED").unwrap_or(1);
     let count: u64 = support::sample("DURAMEN_WEATHER_SEEDS", 4, 24);
+    let first: u64 = support::setting("DURAMEN_WEATHER_SEED").unwrap_or(support::seed_range(count).start);
     let mut faults = 0;
     for seed in first..first.saturating_add(count) {
         let harness = support::seeded(seed, || Harness::new(seed).play());

@@ -64,6 +64,12 @@ pub fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     }
 }
 
+/// The `count` seeds that start at `DURAMEN_SIM_FIRST`, or else at 1.
+pub fn seed_range(count: u64) -> std::ops::Range<u64> {
+    let first: u64 = setting("DURAMEN_SIM_FIRST").unwrap_or(1);
+    first..first.saturating_add(count)
+}
+
 /// The size of a sample: the setting `name`, or else that of the tier.
 pub fn sample<T: std::str::FromStr>(name: &str, default: T, full: T) -> T {
     setting(name).unwrap_or_else(|| duramen_testing::sample(default, full))

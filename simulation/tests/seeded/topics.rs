@@ -22,14 +22,12 @@ use anyhow::{Context as _, Result};
 use crate::{runner, seeds, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_SIM_TOPIC_SEED";
-/// This history loses all disks while the archive lags unevenly, which the default tier's sample would omit.
+/// This history loses all disks while the archive lags unevenly, which a small sample may omit.
 const DISK_LOSS_SEED: u64 = 8;
 
 pub fn run() -> Result<()> {
     let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
-        if !duramen_testing::is_full_tier() && support::setting::<u64>("DURAMEN_SIM_FIRST").is_none() {
-            println!("{}", runner::run_child(SEED_VARIABLE, DISK_LOSS_SEED)?);
-        }
+        println!("{}", runner::run_child(SEED_VARIABLE, DISK_LOSS_SEED)?);
         return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_SIM_TOPICS", 1, 12));
     };
     let report = support::seeded(seed, || incidents::play(seed));

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::deployment::{DELETE, Deployment, main, stop};
 use super::model::DAY;
 use super::{deletion, random, scenarios};
-use crate::{runner, support};
+use crate::{rules, runner, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
@@ -52,16 +52,7 @@ pub fn run() -> Result<()> {
     runner::for_each(first..first + count, |seed| {
         runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
     })?;
-    runner::for_each(0..RULES.len() as u64, |number| {
-        let (rule, seed) = RULES[number as usize];
-        if (first..first + count).contains(&seed) {
-            let error = runner::run_child(RULE_VARIABLE, number)
-                .err()
-                .with_context(|| format!("seed {seed} passes without the rule {rule}"))?;
-            println!("without the rule {rule}: {}", error.to_string().replace('\n', " "));
-        }
-        Ok(())
-    })
+    rules::check(&RULES, SEED_VARIABLE, RULE_VARIABLE)
 }
 
 fn play(seed: u64) -> Result<()> {

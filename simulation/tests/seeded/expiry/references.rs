@@ -21,7 +21,7 @@ use self::moments::Moment;
 use self::operations::Operator;
 use super::deployment::{Deployment, main, stop};
 use super::model::DAY;
-use crate::{runner, seeds, support};
+use crate::{rules, seeds, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_REFERENCE_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_REFERENCE_WITHOUT";
@@ -40,14 +40,7 @@ pub fn run() -> Result<()> {
         return support::seeded(seed, || play(seed)).with_context(|| format!("seed {seed}"));
     }
     seeds::play(SEED_VARIABLE, support::sample("DURAMEN_REFERENCE_SEEDS", 2, 16))?;
-    runner::for_each(0..if duramen_testing::is_full_tier() { RULES.len() as u64 } else { 0 }, |number| {
-        let (rule, seed) = RULES[number as usize];
-        ensure!(
-            runner::run_child(RULE_VARIABLE, number).is_err(),
-            "seed {seed} passes without the rule {rule}"
-        );
-        Ok(())
-    })
+    rules::check(&RULES, SEED_VARIABLE, RULE_VARIABLE)
 }
 
 fn play(seed: u64) -> Result<()> {
