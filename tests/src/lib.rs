@@ -58,7 +58,7 @@ pub use node::{NodeProcess, NodeSettings, start_together};
 pub use other_host::OtherHost;
 pub use ports::free_addresses;
 pub use process::{Process, Signal};
-pub use programs::{Programs, example, programs, released_programs};
+pub use programs::{Programs, example, programs, programs_of_0_3_0, released_programs};
 pub use proxy::Proxy;
 pub use repository::{text, workspace};
 pub use s3::{Bucket, S3Server, ServerKind, minio_program, object_store_used, s3_server};

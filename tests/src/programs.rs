@@ -48,11 +48,21 @@ fn build() -> Result<Programs> {
 ///
 /// Returns `None` in the default tier, or if the checkout lacks that history. The caller should then skip the test (see [`skip`]).
 pub fn released_programs() -> Result<Option<Programs>> {
+    build_release(None)
+}
+
+/// Like [`released_programs`], for the last release that lacks feature level 3.
+#[doc(hidden)]
+pub fn programs_of_0_3_0() -> Result<Option<Programs>> {
+    build_release(Some("0.3.0"))
+}
+
+fn build_release(version: Option<&str>) -> Result<Option<Programs>> {
     if needs_full_tier() {
         return Ok(None);
     }
     let mut script = Command::new("bash");
-    script.arg(workspace().join("tests/released/build"));
+    script.arg(workspace().join("tests/released/build")).args(version);
     script.env("CARGO_TARGET_DIR", profile_directory()?.parent().context(LAYOUT)?);
     let output = without_package_variables(&mut script).output().context("bash does not start")?;
     let errors = String::from_utf8_lossy(&output.stderr);

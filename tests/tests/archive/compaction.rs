@@ -1,7 +1,7 @@
 //! The tests of compaction that need failpoints, the last release or the independent reader. The others are in `tests/kafka`.
 
 use anyhow::{Result, ensure};
-use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, python, released_programs, workspace};
+use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool, programs_of_0_3_0, python, workspace};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -70,8 +70,8 @@ fn drill_fails_if_an_image_lacks_a_key() -> Result<()> {
 }
 
 #[test]
-fn released_client_reads_the_originals_and_fails_at_a_gap() -> Result<()> {
-    let Some(released) = released_programs()? else { return Ok(()) };
+fn client_of_0_3_0_reads_the_originals_and_fails_at_a_gap() -> Result<()> {
+    let Some(released) = programs_of_0_3_0()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let node = start(&directory, "")?;
     wait_for_archived_image(&node, "0245")?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{
-    Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs, released_programs,
+    Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs, programs_of_0_3_0,
 };
 use duramen_types::FeatureLevel;
 use serde_json::Value;
@@ -214,7 +214,7 @@ fn accepted_tail_loss_invalidates_only_the_lost_positions() -> Result<()> {
 
 #[test]
 fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
-    let Some(release) = released_programs()? else { return Ok(()) };
+    let Some(release) = programs_of_0_3_0()? else { return Ok(()) };
     let cluster = acknowledged_by_two_at(FeatureLevel::BASE)?;
     cut_wal_tail(&cluster)?;
     let old = |at: usize| cluster.settings[at].clone().program(&release.duramen);
@@ -225,7 +225,7 @@ fn ignored_node_keeps_its_records_among_old_nodes() -> Result<()> {
     let accepted: Value = serde_json::from_str(&accepted)?;
     ensure!(accepted["outdated_nodes"].as_array().map(Vec::len) == Some(1), "{accepted}");
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
-    // Only a node of the last release is left to propagate the exclusion.
+    // Only a node of release 0.3.0 is left to propagate the exclusion.
     suspect.process.kill_9()?;
 
     let (status, output) = old(1).start_expecting_failure()?;

@@ -1,4 +1,4 @@
-//! Runs the real binaries of release 0.3.0 together with the current ones. A rolling upgrade and a rollback must lose no acknowledged
+//! Runs the real binaries of release 0.4.0 together with the current ones. A rolling upgrade and a rollback must lose no acknowledged
 //! record.
 
 mod finalize;
@@ -19,7 +19,7 @@ use self::producers::{IdPolicy, Producer};
 const DATA_SHARDS: usize = 3;
 const TIMEOUT_SECONDS: u64 = 180;
 /// The newest feature level of the old release.
-const OLD_LEVEL: u16 = 2;
+const OLD_LEVEL: u16 = 3;
 
 /// Nodes at fixed addresses, each of which can be restarted with another release.
 struct Deployment {

@@ -1,6 +1,7 @@
 //! The current binaries open everything that released versions stored, without loss: data directory, archive, branch and hydrated copy.
 
 mod cluster;
+mod features;
 mod restore_notes;
 mod rust_paths;
 mod topics;
@@ -159,7 +160,15 @@ fn node_and_archive_of_0_2_0_open_intact() -> Result<()> {
 
 #[test]
 fn node_and_archive_of_0_3_0_open_intact() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
     check_opens_intact(&release("1bfa5b5"), 2)
+}
+
+#[test]
+fn node_and_archive_of_0_4_0_open_intact() -> Result<()> {
+    check_opens_intact(&release("c2d8842"), 3)
 }
 
 fn check_opens_intact(release: &Path, level: u16) -> Result<()> {

@@ -1,11 +1,11 @@
-//! Finalizing an upgrade from the real binaries of release 0.3.0, and what those binaries do afterwards.
+//! Finalizing an upgrade from the real binaries of earlier releases, and what those binaries do afterwards.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use duramen_client::{Client, ConnectOptions, Credentials};
-use duramen_tests::Authority;
+use duramen_tests::{Authority, programs_of_0_3_0};
 use duramen_types::access::Secret;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -100,7 +100,7 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     ensure!(cluster.ctl(0, new, "cluster finalize")?["level"] == OLD_LEVEL);
 
     restart_all(&mut cluster, new, &mut load).await?;
-    ensure!(cluster.ctl(1, new, "cluster finalize --dry-run")?["level"] == 3);
+    ensure!(cluster.ctl(1, new, "cluster finalize --dry-run")?["level"] == 4);
     // A producer that got its id from the new release continues after the rollback.
     let mut recent = Appender::start(&cluster, token.trim(), "after-the-upgrade").await?;
     recent.wait_for_progress().await;
@@ -108,7 +108,7 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     restart_all(&mut cluster, old, &mut load).await?;
 
     cluster.restart(0, new)?;
-    cluster.tool(0, new).line("cluster finalize --json").fail(1, &["invalid_argument", "0.4.0"])?;
+    cluster.tool(0, new).line("cluster finalize --json").fail(1, &["invalid_argument", "0.5.0"])?;
     let snapshot = cluster.directory.path().join("snapshot");
     cluster.nodes[1].terminate()?;
     duramen_tests::copy_directory(cluster.nodes[1].data(), &snapshot)?;
@@ -118,11 +118,11 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     cluster.restore(old).line("verify --full").succeed()?;
     let finalized = cluster.ctl(2, new, "cluster finalize")?;
     ensure!(
-        finalized["previous_level"] == OLD_LEVEL && finalized["restore_point"] == "before-level-3",
+        finalized["previous_level"] == OLD_LEVEL && finalized["restore_point"] == "before-level-4",
         "{finalized}"
     );
     let levels = &cluster.ctl(2, new, "cluster status")?["feature_level"];
-    ensure!(levels["active"] == 3 && levels["available"] == 3, "{levels}");
+    ensure!(levels["active"] == 4 && levels["available"] == 4, "{levels}");
 
     cluster.nodes[1].terminate()?;
     expect_exit_without_writing(&cluster.settings[1], cluster.nodes[1].data(), old)?;
@@ -139,7 +139,8 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     outdated.kill_9()?;
     let empty = cluster.directory.path().join("empty");
     let mut joining = old_on(&empty).spawn()?;
-    let has_reason = |line: &str| (line.contains("feature level 3") && line.contains("0.4.0")).then_some(());
+    let has_reason =
+        |line: &str| (line.contains("feature level 4") && line.contains("newer than 0.4.0")).then_some(());
     joining.wait_for_line(Deadline::after_secs(TIMEOUT_SECONDS), has_reason)?;
     joining.kill_9()?;
     ensure!(!empty.join("node.json").exists(), "the old release has joined");
@@ -166,16 +167,18 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
 
 #[test]
 fn old_release_serves_only_the_restore_point_of_finalize() -> Result<()> {
-    check_way_back(OLD_LEVEL)
+    let Some(old) = &released_programs()? else { return Ok(()) };
+    check_way_back(old, OLD_LEVEL).map(drop)
 }
 
 #[test]
 fn finalize_that_skips_a_level_keeps_the_way_back() -> Result<()> {
-    check_way_back(1)
+    let Some(old) = &released_programs()? else { return Ok(()) };
+    check_way_back(old, 1).map(drop)
 }
 
-fn check_way_back(level: u16) -> Result<()> {
-    let Some(old) = &released_programs()? else { return Ok(()) };
+/// Upgrades a node from `old` at `level`, finalizes, and goes back. Returns the stopped node, which is on the branch `back`.
+fn check_way_back(old: &Programs, level: u16) -> Result<Deployment> {
     let new = programs()?;
     let mut node = Deployment::start_with(1, old, level, None)?;
     node.tool(0, old).line("append orders").input("by the old release\n").succeed()?;
@@ -185,7 +188,7 @@ fn check_way_back(level: u16) -> Result<()> {
     node.tool(0, new).line("append orders").input("after finalizing\n").succeed()?;
     node.ctl(0, new, "archive flush")?;
     node.ctl(0, new, "snapshot")?;
-    ensure!(node.ctl(0, new, "cluster finalize")?["previous_level"] == 3);
+    ensure!(node.ctl(0, new, "cluster finalize")?["previous_level"] == 4);
     node.nodes[0].kill_9()?;
     expect_exit_without_writing(&node.settings[0], node.nodes[0].data(), old)?;
 
@@ -210,7 +213,7 @@ fn check_way_back(level: u16) -> Result<()> {
         old,
     )?;
 
-    node.restore(new).line("branch back --target-name before-level-3").succeed()?;
+    node.restore(new).line("branch back --target-name before-level-4").succeed()?;
     let data = node.directory.path().join("back");
     node.settings[0] =
         node.settings[0].clone().set("node.data", &data.display().to_string()).set("archive.branch", "back");
@@ -220,6 +223,16 @@ fn check_way_back(level: u16) -> Result<()> {
     ensure!(values == "by the old release\nbefore finalizing\nafter going back\n", "{values}");
     node.ctl(0, old, "archive flush")?;
     node.nodes[0].kill_9()?;
+    Ok(node)
+}
+
+#[test]
+fn way_back_to_0_3_0_ends_when_the_archive_is_merged() -> Result<()> {
+    let Some(old) = &programs_of_0_3_0()? else { return Ok(()) };
+    let node = check_way_back(old, 2)?;
+    let archive = node.directory.path().join("archive");
+    let archiver =
+        Tool::at(&old.duramen_archiver).variable("DURAMEN_ARCHIVE", &format!("file://{}", archive.display()));
 
     // The old tools can read the manifests of this branch, so only the horizon stops them.
     Maintainer::of_directory(&archive, None)?.merge_and_sweep()?;

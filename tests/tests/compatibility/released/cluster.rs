@@ -24,6 +24,14 @@ fn cluster_of_0_3_0_opens_intact_at_new_addresses() -> Result<()> {
     check_opens_intact("1bfa5b5", 2)
 }
 
+#[test]
+fn cluster_of_0_4_0_opens_intact_at_new_addresses() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    check_opens_intact("c2d8842", 3)
+}
+
 fn check_opens_intact(commit: &str, level: u16) -> Result<()> {
     duramen_tests::wait_for_cluster_permit();
     let directory = extract(&release(commit).join("cluster.tar.zst"))?;

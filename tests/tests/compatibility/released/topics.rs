@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use duramen_tests::{NodeProcess, NodeSettings, Tool, free_addresses, released_programs, tool};
+use duramen_tests::{
+    NodeProcess, NodeSettings, Programs, Tool, free_addresses, programs_of_0_3_0, released_programs, tool,
+};
 use duramen_types::FeatureLevel;
 
 use super::{CENTURY, extract, json, release, values};
@@ -84,7 +86,19 @@ impl StoredTopics {
 
 #[test]
 fn topics_of_0_3_0_open_intact_and_survive_finalizing() -> Result<()> {
-    let Some(stored) = StoredTopics::unpack("1bfa5b5")? else { return Ok(()) };
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    check_opens_intact("1bfa5b5")
+}
+
+#[test]
+fn topics_of_0_4_0_open_intact_and_survive_finalizing() -> Result<()> {
+    check_opens_intact("c2d8842")
+}
+
+fn check_opens_intact(commit: &str) -> Result<()> {
+    let Some(stored) = StoredTopics::unpack(commit)? else { return Ok(()) };
     let mut node = stored.settings("node", "new.key").start()?;
     stored.check_contents(&node)?;
     let table = stored.path("quakes.db");
@@ -107,8 +121,18 @@ fn topics_of_0_3_0_open_intact_and_survive_finalizing() -> Result<()> {
 
 #[test]
 fn last_release_opens_topics_restored_before_finalizing() -> Result<()> {
-    let Some(stored) = StoredTopics::unpack("1bfa5b5")? else { return Ok(()) };
     let Some(old) = released_programs()? else { return Ok(()) };
+    check_release_opens_restored_topics(&old, "c2d8842")
+}
+
+#[test]
+fn release_0_3_0_opens_topics_restored_before_finalizing() -> Result<()> {
+    let Some(old) = programs_of_0_3_0()? else { return Ok(()) };
+    check_release_opens_restored_topics(&old, "1bfa5b5")
+}
+
+fn check_release_opens_restored_topics(old: &Programs, commit: &str) -> Result<()> {
+    let Some(stored) = StoredTopics::unpack(commit)? else { return Ok(()) };
     let changes = [
         "restore-point create good",
         "stream trim deleted~1 5",
