@@ -1,5 +1,6 @@
 """Groups with `group.protocol=consumer` (KIP-848)."""
 
+from collections import Counter
 from contextlib import ExitStack, closing
 
 import codes
@@ -55,6 +56,22 @@ def test_rolling_deployment_switches_the_protocol_and_back(node, client, topic, 
         assert admin.describe_consumer_groups([group])[group].result().type == ConsumerGroupType[protocol.upper()]
         assert sorted(member["assignment"][topic] for member in node.ctl_json("group", "describe", group)[0]["members"]) == [[0], [1]]
     old.close()
+
+
+def test_offset_fetch_checks_the_members_id_and_epoch(node, client, topic, group):
+    def fetch(member, epoch):
+        try:
+            client.call("OffsetFetch", 9, groups=[{"group_id": group, "topics": None, "member_id": member, "member_epoch": epoch}])
+        except codes.Rejected as error:
+            return error.code
+
+    client.create(topic)
+    with GroupConsumer(node.kafka, group, topic, NEW) as consumer:
+        wait_for("an assignment", lambda: consumer.assignment)
+        admin = AdminClient({"bootstrap.servers": node.kafka})
+        [member] = admin.describe_consumer_groups([group])[group].result().members
+        assert Counter(fetch(member.member_id, epoch) for epoch in range(1, 11)) == {None: 1, codes.STALE_MEMBER_EPOCH: 9}
+        assert (fetch("stranger", 1), fetch(None, -1)) == (codes.UNKNOWN_MEMBER_ID, None)
 
 
 def test_pattern_follows_new_topics_and_partitions(node, client, topic, group):

@@ -30,6 +30,7 @@ def values(node, topic, *options):
 
 def assert_no_topic_list(node):
     with pytest.raises(ConnectionError), Connection(node.kafka) as connection:
+        connection.call("ApiVersions", 3, client_software_name="apache-kafka-java", client_software_version="4")
         connection.call("Metadata", 12, topics=None)
 
 
@@ -347,12 +348,12 @@ def test_salvage_combines_survivors_that_have_different_shards(tmp_path, topic):
 
 
 @pytest.mark.slow
-def test_last_release_is_upgraded_scaled_and_restored_to_a_move(tmp_path, topic):
-    release = Path(os.environ["LAST_RELEASE"])
+@pytest.mark.parametrize("release", ["RELEASE_0_3_0", "LAST_RELEASE"])
+def test_release_is_upgraded_scaled_and_restored_to_a_move(tmp_path, topic, release):
     with PlacedCluster(tmp_path, {"cluster.replicas": None, "cluster.replace_after": None}) as cluster:
         nodes = cluster.nodes
         for node in nodes[:3]:
-            node.binary = release / "duramen"
+            node.binary = Path(os.environ[release]) / "duramen"
         cluster.start(nodes[:3])
         with RawClient(cluster.kafka) as client:
             client.create(topic, PARTITIONS)
@@ -363,8 +364,9 @@ def test_last_release_is_upgraded_scaled_and_restored_to_a_move(tmp_path, topic)
                 node.process.wait()
                 node.binary = BINARIES / "duramen"
                 cluster.start([node])
-            with pytest.raises(CommandError, match="finalize"):
-                nodes[0].ctl("cluster", "set-replicas", "3")
+            if release == "RELEASE_0_3_0":
+                with pytest.raises(CommandError, match="finalize"):
+                    nodes[0].ctl("cluster", "set-replicas", "3")
             nodes[0].ctl("cluster", "finalize")
             nodes[1].ctl("cluster", "set-replicas", "3")
             for node in nodes[3:]:

@@ -5,7 +5,7 @@ use std::time::Duration;
 use duramen_api::status::{ClusterStatus, WindowFate};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::{Message, ReplicaId, RpcError};
-use duramen_replication::shard::ReplicaSet;
+use duramen_replication::shard::{ReplicaSet, Shard};
 use futures::future::BoxFuture;
 
 use super::scaling::{PlacementChange, find_node};
@@ -15,6 +15,11 @@ use super::{Cluster, STARTUP_INTERVAL};
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
+    /// Whether a local replica still belongs to the cluster. The replica of a removed or fenced node may be outdated by any amount.
+    pub(crate) fn takes_part(&self, shard: &Shard) -> bool {
+        self.member.as_ref().is_none_or(|member| member.self_check.check_takes_part(shard).is_ok())
+    }
+
     /// Waits until the node has no data shard, and no vote in shard 0.
     async fn wait_until_drained(&self, node: ReplicaId) {
         let shards = &self.local.shards;

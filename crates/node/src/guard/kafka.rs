@@ -53,8 +53,10 @@ pub struct Session {
     needs_epoch_echo: AtomicBool,
     /// kafka-python would wait five minutes for a read replica that has failed, so only leaders serve it.
     ignores_rack: AtomicBool,
-    /// If librdkafka's assignment changes while it retries OffsetFetch, it never asks again unless the offsets were only unstable.
-    needs_unstable_offsets: AtomicBool,
+    /// librdkafka asks for a partition's offset again only after certain errors, and otherwise stops consuming that partition.
+    is_librdkafka: AtomicBool,
+    /// Sarama and kafka-go ask for all topics before they use any (ADR 60). kafka-go doesn't name itself.
+    needs_topic_list: AtomicBool,
     commit_epochs: Mutex<CommitEpochs>,
     checked_after_restart: Checked,
     misdirection: Mutex<Misdirection>,
@@ -88,7 +90,8 @@ impl Guard {
             position_reset: Mutex::default(),
             needs_epoch_echo: AtomicBool::new(false),
             ignores_rack: AtomicBool::new(false),
-            needs_unstable_offsets: AtomicBool::new(false),
+            is_librdkafka: AtomicBool::new(false),
+            needs_topic_list: AtomicBool::new(true),
             commit_epochs: Mutex::default(),
             checked_after_restart: Checked::default(),
             misdirection: Mutex::default(),
@@ -106,7 +109,8 @@ impl Session {
     pub fn set_software(&self, name: &str) {
         *self.commit_epochs.lock() = CommitEpochs::of_software(name);
         let is_librdkafka = name == "librdkafka" || name.starts_with("confluent-kafka-");
-        self.needs_unstable_offsets.store(is_librdkafka, Ordering::Relaxed);
+        self.is_librdkafka.store(is_librdkafka, Ordering::Relaxed);
+        self.needs_topic_list.store(name.is_empty() || name == "sarama", Ordering::Relaxed);
         if name == "kafka-python" {
             *self.position_reset.lock() = PositionReset::NotDue;
             self.needs_epoch_echo.store(true, Ordering::Relaxed);
@@ -146,8 +150,10 @@ impl Session {
 
     /// Whether the connection must be closed: it has too many failed producers, or this node is cut off and clients must ask another.
     pub fn is_unusable(&self) -> bool {
+        let directory = &self.guard.node().0.kafka.directory;
+        let mut replicas = directory.local.shards.serving_replicas();
         self.gate.try_lock().is_ok_and(|gate| gate.is_full())
-            || self.guard.node().0.local.shards.serving_replicas().all(|shard| shard.is_cut_off())
+            || replicas.all(|shard| shard.is_cut_off() || !directory.cluster.takes_part(shard))
     }
 }
 

@@ -18,7 +18,7 @@ use duramen_types::kafka::{ConsumerMember, GroupChange, GroupMember, Membership,
 
 use self::assignors::Assignor;
 pub use self::messages::{ConsumerGroupDescription, ConsumerHeartbeat, HeartbeatReply};
-use super::group::{CommitClaim, id_of_instance, identify};
+use super::group::{CommitClaim, MemberRef, id_of_instance, identify};
 use super::restart_watch::Sender;
 use super::{ErrorCode, GroupState};
 use crate::topics::lookup::Partition;
@@ -284,6 +284,12 @@ impl ConsumerGroup {
         identify(&self.current, id, instance)?;
         self.remove_all(&[id.to_owned()]);
         Ok(())
+    }
+
+    /// Fails unless the member exists and has its current epoch.
+    pub(crate) fn check_current_member(&self, member: MemberRef<'_>) -> Result<()> {
+        let found = self.current.members.get(member.id).ok_or(ErrorCode::UnknownMemberId)?;
+        if consumer(found).epoch == member.generation { Ok(()) } else { Err(ErrorCode::StaleMemberEpoch) }
     }
 
     /// An earlier epoch is valid for the partitions that the member has owned ever since (KIP-1251).

@@ -302,6 +302,19 @@ impl OpenGroup<'_> {
             .await??)
     }
 
+    /// Rejects a member of the consumer protocol that asks for offsets with an outdated epoch. Other nodes serve offsets without this check.
+    pub(crate) async fn check_offset_fetch(&self, member: MemberRef<'_>) -> KafkaResult<()> {
+        if member.generation <= 0 || !self.coordinator.directory.leads(self.shard) {
+            return Ok(());
+        }
+        let check = |group: &mut AnyGroup<Waiter>, _| match group {
+            AnyGroup::Consumer(group) => group.check_current_member(member),
+            AnyGroup::Classic(_) => Ok(()),
+        };
+        // If the coordinator has just moved, this node is like any other.
+        Ok(self.step(check).await.unwrap_or(Ok(()))?)
+    }
+
     pub(crate) async fn heartbeat(&self, member: MemberRef<'_>) -> KafkaResult<()> {
         self.step_for_heartbeat(|group, now| group.classic()?.heartbeat(member, now)).await
     }

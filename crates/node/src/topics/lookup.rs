@@ -103,6 +103,12 @@ impl Directory {
 
     /// Whatever the replicas or the archive know of a tenant's topics. It is `None` if neither can give some shard.
     pub(crate) async fn known_view(&self, tenant: &TenantName) -> Option<View> {
+        let view = self.partial_view(tenant).await;
+        (view.states().count() == self.local.shards.data_shard_ids().count()).then_some(view)
+    }
+
+    /// Like [`Self::known_view`], but omits the shards of which nothing is known.
+    pub(crate) async fn partial_view(&self, tenant: &TenantName) -> View {
         let selection = Selection::Tenant(tenant.clone());
         let shards = self.local.shards.route_data_shards();
         let reads = Vec::from_iter(
@@ -115,7 +121,12 @@ impl Directory {
         let known = BTreeMap::from_iter(
             states.filter_map(|(id, state)| Some((id, state.ok().or_else(|| self.archived.get(id))?))),
         );
-        (known.len() == shards.len()).then(|| View::Present(Arc::new(known)))
+        View::Present(Arc::new(known))
+    }
+
+    /// Whether this node has lost contact with most replicas of a stream's shard, but not with the rest of its cluster.
+    pub(crate) fn lacks_majority(&self, stream: &StreamRef) -> bool {
+        self.archived.lacks_majority(self.local.shards.id_of_stream(stream))
     }
 
     async fn present_of(
@@ -142,7 +153,9 @@ impl Directory {
     ) -> BoxFuture<'a, KafkaResult<StateRef>> {
         Box::pin(async move {
             match shard {
-                ShardRef::Local(replica) if freshness == Freshness::Known => {
+                ShardRef::Local(replica)
+                    if freshness == Freshness::Known && self.cluster.takes_part(replica) =>
+                {
                     Ok(StateRef::Replica(replica.clone()))
                 }
                 ShardRef::Local(replica) => {

@@ -27,6 +27,8 @@ const TRANSACTION_KEY_TYPE: i8 = 1;
 const BROKER_ENDPOINT_TYPE: i8 = 1;
 /// A listing has no error code of its own. So that a failed listing doesn't look empty, it has one topic with this name and the error.
 const UNREADABLE_TIME_TOPIC: &str = "cannot-read-the-time-in-the-client-id";
+/// The entry that marks a listing as incomplete. No topic can have this name, so a client that asks for it creates nothing.
+const INCOMPLETE_LIST_TOPIC: &str = "(this list is incomplete, because a shard is unavailable)";
 
 pub(super) async fn metadata(
     cx: &Context,
@@ -43,9 +45,11 @@ pub(super) async fn metadata(
     let mut unknown_id = ErrorCode::UnknownTopicId;
     let listed = match listed {
         Ok(listed) => listed,
-        // Clients would ignore a failed entry, and take the rest for the whole list.
+        // Most clients would ignore a failed entry, and take the rest for the whole list.
         Err(error) if error.code.is_transient() && wanted.is_none() => {
-            return Err(ProtocolError::UnknownTopics);
+            let some = client.list_some_topics().await.ok_or(ProtocolError::UnknownTopics)?;
+            topics.push(topic(cx, INCOMPLETE_LIST_TOPIC, Err(error.recoded(ErrorCode::LeaderNotAvailable))));
+            some
         }
         Err(error) if error.code.is_transient() => {
             unknown_id = ErrorCode::LeaderNotAvailable;

@@ -77,8 +77,11 @@ pub(super) async fn fetch(
                 let wanted = group.topics.map(|topics| {
                     topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
                 });
+                let id = group.member_id.as_deref().unwrap_or_default();
+                let member = MemberRef { id, instance: None, generation: group.member_epoch };
+                let member = (cx.version >= 9).then_some(member);
                 groups.push(
-                    fetch_group(cx, client, &group.group_id, wanted, request.require_stable)
+                    fetch_group(cx, client, &group.group_id, member, wanted, request.require_stable)
                         .await
                         .with_group_id(group.group_id),
                 );
@@ -89,7 +92,7 @@ pub(super) async fn fetch(
     let wanted = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-    let group = fetch_group(cx, client, &request.group_id, wanted, request.require_stable).await;
+    let group = fetch_group(cx, client, &request.group_id, None, wanted, request.require_stable).await;
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|found| {
             OffsetFetchResponsePartition::default()
@@ -108,6 +111,7 @@ async fn fetch_group(
     cx: &Context,
     client: &Client<'_>,
     group: &str,
+    member: Option<MemberRef<'_>>,
     wanted: Option<Vec<(TopicName, Vec<i32>)>>,
     requires_stable: bool,
 ) -> OffsetFetchResponseGroup {
@@ -117,7 +121,7 @@ async fn fetch_group(
             .flat_map(|(topic, indexes)| indexes.iter().map(|&index| TopicPartition { topic, index }))
             .collect()
     });
-    let result = client.fetch_offsets_with_epochs(group, partitions, isolation(requires_stable)).await;
+    let result = client.fetch_offsets_as(group, member, partitions, isolation(requires_stable)).await;
     let response = OffsetFetchResponseGroup::default().with_error_code(cx.code(&result));
     let absent = |index, code| {
         OffsetFetchResponsePartitions::default()

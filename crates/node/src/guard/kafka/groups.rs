@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use duramen_state::Selection;
 use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
@@ -21,6 +22,9 @@ use crate::topics::past::View;
 
 /// A group's offsets by topic and partition.
 type Offsets<T = CommittedOffset> = BTreeMap<String, BTreeMap<i32, KafkaResult<Option<T>>>>;
+
+/// librdkafka repeats a request for postponed offsets at once, so the response waits for this long.
+const POSTPONED_OFFSETS_DELAY: Duration = Duration::from_millis(250);
 
 /// Converts an error about the client's rights or its point in time.
 fn of_group(error: impl Into<KafkaError>) -> KafkaError {
@@ -183,11 +187,23 @@ impl Client<'_> {
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
         isolation: Isolation,
     ) -> KafkaResult<Offsets<FetchedOffset>> {
-        let result = self.read_offsets(name, wanted.as_ref(), isolation).await;
+        self.fetch_offsets_as(name, None, wanted, isolation).await
+    }
+
+    /// Like [`Self::fetch_offsets_with_epochs`]. From version 9 on, a request has a `member`, whose epoch is negative if it is none.
+    #[doc(hidden)]
+    pub async fn fetch_offsets_as(
+        &self,
+        name: &str,
+        member: Option<MemberRef<'_>>,
+        wanted: Option<BTreeSet<TopicPartition<'_>>>,
+        isolation: Isolation,
+    ) -> KafkaResult<Offsets<FetchedOffset>> {
+        let result = self.read_offsets(name, member, wanted.as_ref(), isolation).await;
         let is_loading =
             result.as_ref().is_err_and(|error| error.code == ErrorCode::CoordinatorLoadInProgress);
-        let needs_unstable = isolation == Isolation::ReadCommitted
-            && self.session.needs_unstable_offsets.load(Ordering::Relaxed);
+        let needs_unstable =
+            isolation == Isolation::ReadCommitted && self.session.is_librdkafka.load(Ordering::Relaxed);
         let Some(wanted) = wanted.filter(|_| is_loading && needs_unstable) else { return result };
         let mut offsets = Offsets::new();
         for named in wanted {
@@ -200,15 +216,32 @@ impl Client<'_> {
     async fn read_offsets(
         &self,
         name: &str,
+        member: Option<MemberRef<'_>>,
         wanted: Option<&BTreeSet<TopicPartition<'_>>>,
         isolation: Isolation,
     ) -> KafkaResult<Offsets<FetchedOffset>> {
         let (view, group) = self.open_group(&[Read, Admin], name, true).await?;
+        if let Some(member) = member {
+            group.check_offset_fetch(member).await?;
+        }
+        // Only librdkafka can start some partitions while it asks again for the others. It has done so since it sends version 9.
+        let may_postpone =
+            view.is_live() && member.is_some() && self.session.is_librdkafka.load(Ordering::Relaxed);
         let mut offsets = Offsets::new();
         let mut allowed = Vec::new();
+        let mut has_postponed = false;
         for named in wanted.into_iter().flatten() {
-            let result = self.partition(&[Read, Admin], *named).map(|partition| allowed.push(partition));
+            let result = match self.partition(&[Read, Admin], *named) {
+                Ok(partition) if may_postpone && self.kafka().directory.lacks_majority(&partition.stream) => {
+                    has_postponed = true;
+                    Err(ErrorCode::StaleMemberEpoch.with("the partition's shard has no majority"))
+                }
+                partition => partition.map(|partition| allowed.push(partition)),
+            };
             offsets.entry(named.topic.to_owned()).or_default().insert(named.index, result.map(|()| None));
+        }
+        if has_postponed && allowed.is_empty() {
+            tokio::time::sleep(POSTPONED_OFFSETS_DELAY).await;
         }
         let mut unusable = BTreeSet::from_iter(allowed.iter().map(|partition| partition.stream.clone()));
         for (partition, offset) in

@@ -1,6 +1,7 @@
 //! Metadata, and the administration of topics.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use duramen_api::StreamRef;
 use duramen_types::{Offset, StreamName};
@@ -20,6 +21,8 @@ use crate::topics::past::View;
 
 /// The most topics that one metadata request creates. The client asks again for the others.
 const MAX_AUTO_CREATIONS: usize = 100;
+/// A mirror doesn't name its software, and would take a topic that a list omits for deleted.
+const MIRROR_CLIENT_ID: &str = "duramen-mirror";
 
 fn entry(action: &'static str, topic: &str, details: impl IntoIterator<Item = String>) -> Entry {
     let detail = details.into_iter().take(50).reduce(|all, next| format!("{all} {next}"));
@@ -48,6 +51,17 @@ impl Client<'_> {
     pub async fn list_known_topics(&self) -> Option<BTreeMap<Uuid, StreamName>> {
         self.view().await.ok().filter(View::is_live)?;
         Some(self.topics_in(&self.kafka().directory.known_view(&self.session.tenant).await?))
+    }
+
+    /// An incomplete list, for when [`Self::list_topics`] has failed and the client can't use any topic without one. The response must
+    /// say that the list is incomplete. It is `None` for all other clients.
+    #[doc(hidden)]
+    pub async fn list_some_topics(&self) -> Option<BTreeMap<Uuid, StreamName>> {
+        if !self.session.needs_topic_list.load(Ordering::Relaxed) || self.id.starts_with(MIRROR_CLIENT_ID) {
+            return None;
+        }
+        self.view().await.ok().filter(View::is_live)?;
+        Some(self.topics_in(&self.kafka().directory.partial_view(&self.session.tenant).await))
     }
 
     fn topics_in(&self, view: &View) -> BTreeMap<Uuid, StreamName> {
