@@ -23,7 +23,7 @@ from member import StaticMember
 from node import BINARIES, CLIENT_PORT, Node
 from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, start, wait_for, wait_until_equal
 from python_client import PythonConsumer
-from raw import LATEST, TIMEOUT_MS, RawClient, fetch_request
+from raw import LATEST, TIMEOUT_MS, RawClient, fetch_request, produce_request
 from store import Store
 from test_compaction import now, restore_tool, rows
 from test_erasure import nodes_are_erased
@@ -134,12 +134,34 @@ def test_late_end_does_not_end_the_next_transaction(node, client, topic, version
     assert_readers_get(node, client, topic, ["committed"])
 
 
+@pytest.mark.parametrize("commits", [False, True])
+def test_producer_continues_after_a_lost_end_response(node, client, topic, commits):
+    """franz-go then initialises itself again, with the epoch that it still has."""
+    client.create(topic)
+    producer = RawProducer(client, topic).write(topic, "first")
+    client.call(**producer.end_request(commits))
+    producer.adopt(client.call("InitProducerId", 4, transaction_timeout_ms=60_000, **producer.identity))
+    producer.write(topic, "second").commit()
+    assert_readers_get(node, client, topic, ["first"] * commits + ["second"])
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_version_1_rejects_the_opposite_outcome(client, topic, commits):
+    client.create(topic)
+    producer = RawProducer(client, topic, version=1).write(topic, "value").end(commits)
+    with rejected(codes.INVALID_TXN_STATE):
+        producer.end(not commits)
+    producer.end(commits)
+
+
 def test_invalid_transactional_requests_are_rejected(node, client, topic):
     client.create(topic, 2)
     producer = RawProducer(client, topic, version=1).write(topic, "value")
+    not_added = producer.batch(topic, "not added", 1)
     for code, request in [
         (codes.INVALID_TRANSACTION_TIMEOUT, lambda: RawProducer(client, topic, timeout_ms=3_600_001)),
-        (codes.INVALID_TXN_STATE, lambda: producer.send(topic, {1: producer.batch(topic, "not added", 1)})),
+        (codes.TRANSACTION_ABORTABLE, lambda: producer.send(topic, {1: not_added})),
+        (codes.INVALID_TXN_STATE, lambda: client.call(**produce_request(topic, {1: not_added}) | {"transactional_id": topic})),
         (codes.INVALID_TXN_STATE, lambda: client.produce(topic, batch(["plain"], producer=producer.id, sequence=1))),
         (codes.INVALID_RECORD, lambda: client.produce(topic, producer.batch(topic, "without an id"))),
         (codes.CORRUPT_MESSAGE, lambda: producer.send(topic, {0: producer.batch(topic, "value").replace(b"value", b"wrong")})),

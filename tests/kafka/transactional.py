@@ -14,9 +14,9 @@ class RawProducer:
 
     def __init__(self, client, name, version=2, timeout_ms=TIMEOUT_MS):
         self.client, self.name, self.version = client, name, version
-        self._adopt(client.call("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=timeout_ms))
+        self.adopt(client.call("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=timeout_ms))
 
-    def _adopt(self, response):
+    def adopt(self, response):
         self.id, self.epoch, self.sequences = response.producer_id, response.producer_epoch, Counter()
 
     @property
@@ -56,7 +56,7 @@ class RawProducer:
     def end(self, commits):
         response = self.client.call(**self.end_request(commits))
         if self.version == 2:
-            self._adopt(response)
+            self.adopt(response)
         return self
 
     def commit(self):

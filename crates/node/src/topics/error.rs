@@ -74,6 +74,7 @@ pub enum ErrorCode {
     UnreleasedInstanceId = 111,
     UnsupportedAssignor = 112,
     StaleMemberEpoch = 113,
+    TransactionAbortable = 120,
     InvalidRegularExpression = 128,
     /// Only a mirror gets this code, which is not one of Kafka's.
     RecordsReverted = duramen_types::mirror::RECORDS_REVERTED,

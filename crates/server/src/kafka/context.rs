@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use duramen_node::kafka::{Client, ErrorCode, KafkaError, KafkaResult, Session};
 use duramen_telemetry::{Metrics, traced};
+use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -69,7 +70,12 @@ impl Context {
     /// Counts an error, and returns its code.
     pub(super) fn error(&self, error: &KafkaError) -> i16 {
         let api = self.api.name;
-        let code = error.code;
+        let code = match (error.code, self.api.key, self.version) {
+            // The clients of these versions don't know that code (KIP-890).
+            (ErrorCode::TransactionAbortable, ApiKey::Produce, ..=10)
+            | (ErrorCode::TransactionAbortable, ApiKey::TxnOffsetCommit, ..=3) => ErrorCode::InvalidTxnState,
+            (code, ..) => code,
+        };
         self.metrics.kafka().failed(api, &format!("{code:?}"));
         if self.first_error.set(code).is_ok() {
             self.span.record("error", field::debug(code));

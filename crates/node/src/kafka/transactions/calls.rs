@@ -250,7 +250,8 @@ impl Writer {
             Err(ErrorCode::InvalidProducerIdMapping
                 .with("the producer id doesn't belong to the transactional id"))
         } else {
-            Err(ErrorCode::InvalidTxnState.with("the partition or group was not added to the transaction"))
+            Err(ErrorCode::TransactionAbortable
+                .with("the partition or group was not added to the transaction"))
         }
     }
 }

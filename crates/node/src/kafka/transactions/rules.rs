@@ -142,6 +142,8 @@ impl Ongoing {
                 (wanted, decided) if wanted == decided => Ok(Admission::Repeated),
                 // No other instance has the new epoch, so the producer may continue once it has given the transaction up.
                 (Cause::Abort, Cause::Timeout) if !request.is_end_of_version_1() => Ok(Admission::Repeated),
+                // The producer's own request has raised the epoch, and its response was lost.
+                (Cause::Recovery, Cause::Commit | Cause::Abort) => Ok(Admission::Repeated),
                 (Cause::Commit, Cause::Abort) | (Cause::Abort, Cause::Commit) => {
                     Err(ErrorCode::InvalidTxnState)
                 }
@@ -153,7 +155,12 @@ impl Ongoing {
             Err(_) if request.cause() == Cause::Recovery => Err(ErrorCode::ProducerFenced),
             Err(code) => Err(code),
             Ok(()) if request.is_end_of_version_1() && self.is_complete && self.is_empty() => {
-                Ok(Admission::Repeated)
+                match (request.cause(), decision.cause) {
+                    (Cause::Commit, Cause::Abort) | (Cause::Abort, Cause::Commit) => {
+                        Err(ErrorCode::InvalidTxnState)
+                    }
+                    _ => Ok(Admission::Repeated),
+                }
             }
             Ok(()) => Ok(Admission::Decide),
         }

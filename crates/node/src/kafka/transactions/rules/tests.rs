@@ -30,6 +30,9 @@ fn old_epoch_can_only_repeat_its_own_request() {
         (COMMIT, COMMIT, Ok(Admission::Repeated)),
         (ABORT, ABORT, Ok(Admission::Repeated)),
         (RECOVERY, RECOVERY, Ok(Admission::Repeated)),
+        (COMMIT, RECOVERY, Ok(Admission::Repeated)),
+        (ABORT, RECOVERY, Ok(Admission::Repeated)),
+        (TIMEOUT, RECOVERY, Err(ErrorCode::ProducerFenced)),
         (ABORT, COMMIT, Err(ErrorCode::InvalidTxnState)),
         (COMMIT, ABORT, Err(ErrorCode::InvalidTxnState)),
         (COMMIT, TIMEOUT, Err(ErrorCode::InvalidTxnState)),
@@ -42,6 +45,16 @@ fn old_epoch_can_only_repeat_its_own_request() {
         for ongoing in [Ongoing::default(), Ongoing::after_decision()] {
             assert_eq!(ongoing.admit(&after(decided), sent), expected, "{sent:?} after {decided:?}");
         }
+    }
+}
+
+#[test]
+fn version_1_cannot_end_a_transaction_both_ways() {
+    let abort = Request::End { producer: FIRST, commits: false, protocol: Protocol::Version1 };
+    for (decided, sent) in [(OLD_COMMIT, abort), (abort, OLD_COMMIT)] {
+        assert_eq!(Ongoing::after_decision().admit(&after(decided), sent), Err(ErrorCode::InvalidTxnState));
+        // A new coordinator may have missed the start of the next transaction.
+        assert_eq!(Ongoing::default().admit(&after(decided), sent), Ok(Admission::Decide));
     }
 }
 
