@@ -33,7 +33,7 @@ def uri(name):
     return f"spiffe://example.org/{name}"
 
 
-def issue(authority, directory, name, seconds=86_400):
+def issue(authority, directory, name, seconds=86_400, extensions=(), start=None):
     """Returns a file with a key and its certificate. trustme can't add a URI."""
     key = ec.generate_private_key(ec.SECP256R1())
     now = datetime.now(UTC)
@@ -43,8 +43,10 @@ def issue(authority, directory, name, seconds=86_400):
         public_key=key.public_key(),
         serial_number=x509.random_serial_number(),
     )
-    builder = builder.not_valid_before(now).not_valid_after(now + timedelta(seconds=seconds))
+    builder = builder.not_valid_before(start or now).not_valid_after(now + timedelta(seconds=seconds))
     builder = builder.add_extension(x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri(name))]), critical=False)
+    for extension, is_critical in extensions:
+        builder = builder.add_extension(extension, is_critical)
     certificate = builder.sign(load_pem_private_key(authority.private_key_pem.bytes(), None), SHA256())
     file = directory / f"{name}.pem"
     file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + certificate.public_bytes(Encoding.PEM))

@@ -4,6 +4,7 @@ import os
 import signal
 import struct
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 import codes
@@ -12,6 +13,7 @@ import trustme
 from certificates import issue, secure, uri
 from cluster import Cluster
 from codes import rejected
+from cryptography import x509
 from java_clients import JavaConsumer
 from librdkafka import deliver, new_producer
 from node import BINARIES, CLIENT_PORT, Node
@@ -111,6 +113,25 @@ def test_replayed_scram_exchange_is_rejected(secure_node, tenant):
             replay.authenticate(original.sasl_messages[1])
         replay.wait_until_closed()
     wait_for_log(secure_node, "replayed")
+
+
+def test_unusual_certificates_work_or_name_their_problem(secure_node, tmp_path):
+    def login(name, **options):
+        secure_node.ctl("token", "create", name, "--uri", uri(name), "--allow", "read")
+        return Login(secure_node.ca, "", None, certificate=issue(secure_node.authority, tmp_path, name, **options))
+
+    private = x509.UnrecognizedExtension(x509.ObjectIdentifier(f"2.25.{2**127 + 5}"), b"\x05\x00")
+    with Connection(secure_node.kafka, login=login("uuid", extensions=[(private, False)])) as connection:
+        assert connection.call("Metadata", 12, topics=None).topics
+
+    policies = x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier("2.5.29.32.0"), None)])
+    for rejected_login, problem in [
+        (login("policies", extensions=[(policies, True)]), "critical extension"),
+        (login("ancient", start=datetime(1960, 1, 1, tzinfo=UTC)), "before 1970"),
+    ]:
+        with pytest.raises(OSError), Connection(secure_node.kafka, login=rejected_login) as connection:
+            connection.call("Metadata", 12, topics=None)
+        wait_for_log(secure_node, problem)
 
 
 def test_certificates_from_keytool_and_cert_manager_work(secure_node, tenant, tmp_path):
@@ -229,7 +250,7 @@ def test_rollback_stays_possible_until_finalize(tmp_path):
         assert create("early") is False
         with pytest.raises(CommandError, match="finalize"):
             node.ctl("token", "create", "shop", "--uri", uri("shop"), "--allow", "read")
-        restart(Path(os.environ["LAST_RELEASE"]))
+        restart(Path(os.environ["RELEASE_0_3_0"]))
         assert create("old") is None
         restart(BINARIES)
         node.ctl("restore-point", "create", "unfinalized")
@@ -243,7 +264,7 @@ def test_rollback_stays_possible_until_finalize(tmp_path):
         node.start()
         with pytest.raises(CommandError, match="SCRAM keys of old"):
             node.ctl("token", "accept-restored")
-        restart(Path(os.environ["LAST_RELEASE"]))
+        restart(Path(os.environ["RELEASE_0_3_0"]))
         assert RawClient(node.kafka, login=replace(login, mechanism="PLAIN")).topics()
         restart(BINARIES)
         node.ctl("cluster", "finalize")

@@ -4,13 +4,16 @@ use std::fmt;
 
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use x509_cert::Certificate;
-use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 use x509_cert::name::Name;
 
+use crate::certificate_fields;
+
 const MAX_NAME_BYTES: usize = 2048;
+/// The names that keytool and OpenSSL print for attribute types, and that the parser lacks, with their OIDs.
+const ATTRIBUTE_ALIASES: [(&str, &str); 4] =
+    [("T=", "2.5.4.12="), ("DNQ=", "2.5.4.46="), ("GENERATION=", "2.5.4.44="), ("OID.", "")];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -36,7 +39,7 @@ pub enum InvalidClientName {
 impl ClientName {
     /// A certificate's URIs, followed by its subject unless that is empty.
     pub fn all_of(certificate: &CertificateDer<'_>) -> Vec<Self> {
-        let Ok(certificate) = Certificate::from_der(certificate) else { return Vec::new() };
+        let Ok(certificate) = certificate_fields(certificate) else { return Vec::new() };
         let fields = certificate.tbs_certificate();
         let mut names = Vec::new();
         if let Ok(Some((_, SubjectAltName(alternatives)))) = fields.get_extension() {
@@ -55,7 +58,7 @@ impl ClientName {
     /// The subject of a chain's only certificate that is not a CA's.
     pub fn subject_of(chain: &[CertificateDer<'_>]) -> Option<Self> {
         let is_authority = |der: &CertificateDer<'_>| {
-            Certificate::from_der(der).is_ok_and(|found| {
+            certificate_fields(der).is_ok_and(|found| {
                 matches!(
                     found.tbs_certificate().get_extension(),
                     Ok(Some((_, BasicConstraints { ca: true, .. })))
@@ -90,6 +93,7 @@ fn to_rfc_4514(subject: &str) -> Option<String> {
     let mut is_quoted = false;
     let mut characters =
         subject.trim_start().trim_start_matches("subject=").trim_end_matches(['\r', '\n']).chars().peekable();
+    let mut attribute_start = 0;
     while let Some(character) = characters.next() {
         match character {
             // The parser miscounts a backslash before an escaped comma, unless it is written in hexadecimal.
@@ -101,9 +105,16 @@ fn to_rfc_4514(subject: &str) -> Option<String> {
             ' ' if !is_quoted && characters.peek() == Some(&'+') => {}
             ',' | '+' => {
                 result.push(character);
+                attribute_start = result.len();
                 while characters.next_if_eq(&' ').is_some() {}
             }
             _ => result.push(character),
+        }
+        let attribute = &result[attribute_start..];
+        if let Some((_, oid)) =
+            ATTRIBUTE_ALIASES.iter().find(|(alias, _)| attribute.eq_ignore_ascii_case(alias))
+        {
+            result.replace_range(attribute_start.., oid);
         }
     }
     let has_slashes = ["/CN=", "/O=", "/OU="].iter().any(|separator| result.contains(separator));
@@ -142,6 +153,10 @@ mod tests {
             (r#"OU=a + OU=b, O="Acme, Inc.""#, Some(r"OU=a+OU=b,O=Acme\, Inc.")),
             (r"CN=a\\\,b", Some(r"CN=a\\\,b")),
             ("", None),
+            ("CN=T=a, T=Dr, GIVENNAME=A, SURNAME=B", Some("CN=T=a,TITLE=Dr,GN=A,SN=B")),
+            ("title=Dr,GN=A,SN=B", Some("TITLE=Dr,GN=A,SN=B")),
+            ("OID.2.5.4.97=VATDE-1", Some("ORGANIZATIONIDENTIFIER=VATDE-1")),
+            ("organizationIdentifier=VATDE-1", Some("ORGANIZATIONIDENTIFIER=VATDE-1")),
         ] {
             let found = ClientName::Subject(typed.to_owned()).normalised().ok();
             assert_eq!(

@@ -49,7 +49,7 @@ fn pair(
     let check =
         |key: &PrivateKeyDer<'_>| CertifiedKey::from_der(vec![der.clone()], key.clone_key(), &provider);
     let Err(rejection) = check(key) else { return Ok(key.clone_key()) };
-    let certificate = Certificate::from_der(der)?;
+    let certificate = crate::certificate_fields(der)?;
     if certificate.tbs_certificate().version() != Version::V3 {
         return Err(KeyPairError::Version1);
     }

@@ -2,6 +2,7 @@
 
 mod alert;
 mod client_name;
+mod fields;
 mod file;
 mod key_pair;
 mod pem;
@@ -9,6 +10,7 @@ mod trust;
 
 pub use self::alert::is_certificate_alert;
 pub use self::client_name::{ClientName, InvalidClientName};
+pub use self::fields::certificate_fields;
 pub use self::file::{CertificateFile, FileError, KeyFile};
 pub use self::key_pair::{KeyPairError, pair_key};
 pub use self::trust::{Pinning, client_config};

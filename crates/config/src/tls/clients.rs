@@ -4,15 +4,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_tls::ClientName;
+use duramen_tls::{ClientName, certificate_fields};
 use rustls::CertificateError as Reason;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use x509_cert::der::Decode as _;
 
 use super::identity::Validity;
 use super::{Certificate, Connection, TlsConfigs};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const UNSUPPORTED_EXTENSION: &str = "has a critical extension that is not supported, such as certificatePolicies; issue it again without marking that extension as critical";
 
 #[derive(Debug, thiserror::Error)]
 #[error("the client certificate {}", explain(.0))]
@@ -43,6 +43,12 @@ fn explain(error: &rustls::Error) -> String {
         | Reason::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "has an unsupported signature; sign it with SHA-256 or SHA-384, by an RSA, P-256 or P-384 key"
         }
+        Reason::UnhandledCriticalExtension => UNSUPPORTED_EXTENSION,
+        // The verifier's own error has no variant here.
+        Reason::Other(other) if other.to_string().contains("UnsupportedCriticalExtension") => {
+            UNSUPPORTED_EXTENSION
+        }
+        Reason::BadEncoding => "is malformed, or its validity starts before 1970; issue it again",
         other => {
             &format!("is invalid ({other}); it must be X.509 version 3, and have basicConstraints=CA:FALSE")
         }
@@ -65,7 +71,7 @@ impl<'a> ClientCertificate<'a> {
     pub fn of(port: &'a Certificate, connection: &Connection) -> Result<Option<Self>, ClientRejection> {
         let Connection::Right(stream) = connection else { return Ok(None) };
         let Some(chain @ [own, ..]) = stream.get_ref().1.peer_certificates() else { return Ok(None) };
-        let parsed = chain.iter().flat_map(|der| x509_cert::Certificate::from_der(der));
+        let parsed = chain.iter().flat_map(|der| certificate_fields(der));
         let mut presented = Self {
             port,
             chain: chain.to_vec(),

@@ -1,10 +1,9 @@
 //! A node's own certificate, with its validity period and its flaws.
 
-use duramen_tls::{KeyPairError, pair_key};
+use duramen_tls::{KeyPairError, certificate_fields, pair_key};
 use duramen_types::HybridTime;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use x509_cert::Certificate;
-use x509_cert::der::Decode as _;
 use x509_cert::der::oid::db::rfc5280;
 
 /// A certificate chain that starts with the certificate of `key`.
@@ -24,14 +23,14 @@ impl Identity {
         key: &PrivateKeyDer<'static>,
     ) -> Result<Self, KeyPairError> {
         let key = pair_key(&mut chain, key)?;
-        let own = Certificate::from_der(&chain[0])?;
+        let own = certificate_fields(&chain[0])?;
         let mut warnings = Vec::new();
         let mut extensions = own.tbs_certificate().extensions().into_iter().flatten();
         if !extensions.any(|extension| extension.extn_id == rfc5280::ID_CE_SUBJECT_ALT_NAME) {
             warnings.push("the certificate has no subjectAltName, so most clients will reject it; issue it again with that extension".to_owned());
         }
         // This is only a warning, because clients may find a path that avoids the expired certificate.
-        for issuer in chain[1..].iter().flat_map(|der| Certificate::from_der(der)) {
+        for issuer in chain[1..].iter().flat_map(|der| certificate_fields(der)) {
             let subject = issuer.tbs_certificate().subject().to_string();
             warnings.extend(
                 Validity::of(&issuer)
