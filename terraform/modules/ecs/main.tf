@@ -24,6 +24,10 @@ locals {
   default_tags = data.aws_default_tags.current.tags
 
   subnets_by_zone = { for subnet in data.aws_subnet.node : subnet.availability_zone => subnet.id... }
+  # Whether the zones have room for all replicas of a shard, with a minority of them in each zone.
+  spreads_replicas = var.replication_factor == null ? false : (
+    sum([for subnets in local.subnets_by_zone : min(length(subnets), floor(var.replication_factor / 2))]) >= var.replication_factor
+  )
 
   # An empty value is an error, so unset ones are left out.
   encryption_settings = { for key, value in { "archive.key" = var.archive_key, "archive.key_id" = var.archive_key_id } : key => value if value != null }
@@ -188,7 +192,7 @@ resource "aws_ebs_volume" "data" {
 
     # The layout is checked here because a volume can't move once it exists.
     precondition {
-      condition     = !local.clustered || 2 * length(local.subnets_by_zone[data.aws_subnet.node[each.key].availability_zone]) < length(var.nodes)
+      condition     = !local.clustered || local.spreads_replicas || 2 * length(local.subnets_by_zone[data.aws_subnet.node[each.key].availability_zone]) < length(var.nodes)
       error_message = "Node ${each.key} is in ${data.aws_subnet.node[each.key].availability_zone}, which holds half of the nodes or more, so the loss of that zone would stop the cluster. Spread the nodes evenly over at least three availability zones."
     }
 

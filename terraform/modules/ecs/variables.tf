@@ -26,7 +26,7 @@ variable "replication_factor" {
 }
 
 variable "nodes" {
-  description = "Subnets of one, three or five nodes, or up to 50 with `replication_factor`, by node number (`node.id`). A node's volume stays in the availability zone of its subnet. A cluster must be in one VPC, with fewer than half of its nodes in any one zone."
+  description = "Subnets of one, three or five nodes, or up to 50 with `replication_factor`, by node number (`node.id`). A node's volume stays in the availability zone of its subnet. A cluster must be in one VPC, with fewer than half of the replicas of a shard in any one zone."
   type        = map(object({ subnet_id = string }))
 
   validation {

@@ -144,7 +144,10 @@ resource "aws_cloudwatch_metric_alarm" "node" {
 }
 
 resource "aws_cloudwatch_metric_alarm" "cluster" {
-  for_each = { for name, limit in local.cluster_limits : name => limit if local.clustered }
+  # An alarm can have at most ten metrics, so each further ten nodes get their own.
+  for_each = merge([for index, nodes in chunklist(local.nodes, 10) : {
+    for name, limit in local.cluster_limits : (index == 0 ? name : "${name}-${index + 1}") => merge(limit, { nodes = nodes })
+  } if local.clustered]...)
 
   alarm_name          = "${var.name}-${each.key}"
   alarm_description   = each.value.about
@@ -165,7 +168,7 @@ resource "aws_cloudwatch_metric_alarm" "cluster" {
   }
 
   dynamic "metric_query" {
-    for_each = local.nodes
+    for_each = each.value.nodes
 
     content {
       id = "node_${metric_query.value}"

@@ -39,6 +39,38 @@ fn layouts_that_cannot_lose_a_zone_are_rejected() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn four_nodes_need_three_zones_and_a_replication_factor() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let plan = |subnets| {
+        terraform
+            .plan("ecs-cluster", &[&format!("-var={}", subnet_ids(subnets)), "-var=replication_factor=3"])
+    };
+    plan("1234")?;
+    let error = plan("1245").err().context("four nodes in two zones were accepted")?;
+    ensure!(strip_frame(&format!("{error:#}")).contains("which holds half"), "{error:#}");
+    Ok(())
+}
+
+/// AWS rejects an alarm with more than ten metrics, but moto doesn't.
+#[test]
+fn alarms_of_twelve_nodes_have_at_most_ten_metrics() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    let subnets = format!("-var={}", subnet_ids(&"123".repeat(4)));
+    terraform.plan("ecs-cluster", &[&subnets, "-var=replication_factor=3", "-out=plan"])?;
+    let plan: Value = serde_json::from_str(&terraform.run("ecs-cluster", &["show", "-json", "plan"])?)?;
+    let mut sizes = Vec::new();
+    for change in plan["resource_changes"].as_array().into_iter().flatten() {
+        if change["type"] == "aws_cloudwatch_metric_alarm" && change["name"] == "cluster" {
+            let queries = change["change"]["after"]["metric_query"].as_array().context("no queries")?;
+            sizes.push(queries.iter().filter(|query| query["id"] != "worst").count());
+        }
+    }
+    sizes.sort_unstable();
+    assert_eq!(sizes, [[2; 5], [10; 5]].concat());
+    Ok(())
+}
+
 /// AWS rejects a load balancer with two subnets in one zone, but moto doesn't.
 #[test]
 fn load_balancer_of_five_nodes_has_one_subnet_per_zone() -> Result<()> {
