@@ -6,7 +6,7 @@ from chart import render
 
 
 @pytest.mark.parametrize(
-    "options", [[], ["kafkaSecret", "tenant", "tokenSecret", "certificateSecret", "caSecret", "serviceAccountAnnotations.a"]]
+    "options", [[], ["kafkaSecret", "tenant", "tokenSecret", "certificateSecret", "caSecret", "serviceAccountAnnotations.a", "env[0].name"]]
 )
 def test_mirror_values_reach_valid_manifests(options):
     markers = {name: f"marker-{index}" for index, name in enumerate(["config", *options])}

@@ -142,6 +142,7 @@ tables: {}
 mirrors: {}
 #  prod:
 #    config: ""                     # The text of the mirror's configuration file.
+#    env: []                        # Further variables, such as HTTPS_PROXY, AWS keys or a secret for `env:NAME`.
 #    kafkaSecret: ""                # Its keys become files in /etc/duramen/kafka.
 #    tenant: default
 #    tokenSecret: mirror-token      # Key: token.
@@ -162,7 +163,7 @@ jobResources:
   requests: { cpu: 250m, memory: 512Mi }
   limits: { memory: 2Gi }
 
-# The remaining values apply to all pods, including those of the jobs. Only table followers get no extraEnv, which may hold credentials.
+# The remaining values apply to all pods, including those of the jobs. Table followers and mirrors get no extraEnv, which may hold credentials.
 extraEnv: []
 podLabels: {}
 podAnnotations: {}

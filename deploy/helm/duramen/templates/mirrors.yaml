@@ -21,6 +21,8 @@ metadata:
 spec:
   # Only one pod copies at a time. A second one is a standby.
   replicas: {{ .replicas | default 1 }}
+  # A mirror that can't reach Kafka or sign in exits within this time, so an upgrade keeps the working pod.
+  minReadySeconds: 90
   selector:
     matchLabels:
       {{- include "duramen.releaseLabels" $ | nindent 6 }}
@@ -40,6 +42,9 @@ spec:
           env:
             - { name: MIRROR, value: {{ quote .config }} }
             {{- include "duramen.clientEnv" (dict "root" $ "client" $mirror) | nindent 12 }}
+            {{- range .env }}
+            - {{ toJson . }}
+            {{- end }}
       {{- if or .kafkaSecret (include "duramen.secretVolumes" $secrets) }}
           volumeMounts:
             {{- include "duramen.secretMounts" (merge (dict "kafka" .kafkaSecret) $secrets) | indent 12 }}
