@@ -91,7 +91,7 @@ routes! {
     "replicas":[{"node":1,"voter":true,"received":6,"synced":6,"behind":0,"behind_bytes":0,"behind_seconds":0.0}]}],
   "problems":[],
   "warnings":[{"code":"one_copy","node":null,"message":"only one node is a voter, so `quorum` appends are stored on only one disk"}],
-  "feature_level":{"active":3,"available":3,"nodes":[{"node":1,"supported":3,"pinned":3}]}}"#,
+  "feature_level":{"active":4,"available":4,"nodes":[{"node":1,"supported":4,"pinned":4}]}}"#,
     }
     get "/admin/erasure" => super::erasure, {
         permission: Permission::Observe,
@@ -109,7 +109,7 @@ routes! {
             (Code::InvalidArgument, "A node's release doesn't support the level."),
             (Code::Unavailable, "A node doesn't respond, a shard has no leader, or archiving is failing."),
         ],
-        example_response: r#"{"dry_run":true,"previous_level":2,"level":3,"restore_point":"before-level-3","uncompacted_topics":[]}"#,
+        example_response: r#"{"dry_run":true,"previous_level":3,"level":4,"restore_point":"before-level-4","uncompacted_topics":[]}"#,
     }
     post "/admin/finalize" => super::finalize, {
         summary: "Raise the cluster to the newest feature level of this node's release.",
