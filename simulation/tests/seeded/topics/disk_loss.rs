@@ -97,9 +97,14 @@ pub fn during_restore(site: &mut Site, request: RestoreRequest) -> Result<()> {
 /// The archive has the start of a rollback in partition 0, but not in partition 1.
 pub fn torn_rollback(site: &mut Site) -> Result<()> {
     let archived = archive(site)?;
-    stall_partition(site, 1);
-    let rollback = request(RestoreMode::Replace, Some(archived.time));
+    let mut rollback = request(RestoreMode::Replace, Some(archived.time));
+    // Only a rollback that copies can start while the archive lags.
+    if site.random.random() {
+        rollback.rate = Some(operator::COPY_RATE);
+        stall_partition(site, 1);
+    }
     operator::start_restore(site, rollback)?;
+    stall_partition(site, 1);
     site.ledger.lock().keep_only(|promise| promise.precedes(archived.requested));
     site.work(ARCHIVE_LAG_MILLIS..ARCHIVE_LAG_MILLIS + 100)?;
     rebuild(site, archived, Target::LatestPerShard)?;

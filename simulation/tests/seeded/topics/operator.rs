@@ -17,6 +17,9 @@ use super::kafka;
 use super::ledger::Moment;
 use super::site::Site;
 
+/// A restore with a rate, in bytes a second, copies its records.
+pub const COPY_RATE: u64 = 10_000;
+
 /// The topics' retention by age. No cluster runs for this long, so it must never trim a record.
 pub const RETENTION: Duration = Duration::from_secs(300);
 
@@ -164,7 +167,7 @@ pub fn start_restore_after(
     mut request: RestoreRequest,
     previous: Option<StreamId>,
 ) -> Result<()> {
-    request.rate = site.random.random_ratio(1, 3).then_some(10_000);
+    request.rate = request.rate.or(site.random.random_ratio(1, 3).then_some(COPY_RATE));
     site.log(format_args!("  restore: {} as of {:?}", request.effective_mode(), request.as_of));
     if request.mode == Some(RestoreMode::Replace) {
         site.change_member(Member::stop)?;
