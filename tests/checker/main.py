@@ -12,6 +12,7 @@ import time
 import traceback
 from pathlib import Path
 
+import archive_losses
 import cluster_restores
 import faults
 import stream_restores
@@ -24,7 +25,7 @@ from sequence import Sequence
 from soak import SOURCE_SETTINGS, Soak
 from source import Source
 
-WEIGHTS = faults.STEPS | stream_restores.STEPS | cluster_restores.STEPS
+WEIGHTS = faults.STEPS | stream_restores.STEPS | cluster_restores.STEPS | archive_losses.STEPS
 STEPS = {step.__name__: step for step in WEIGHTS}
 
 

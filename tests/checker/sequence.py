@@ -31,6 +31,8 @@ class Sequence:
         self.last_point, self.all_points = None, []
         # The topics whose tables have a reason to be stale.
         self.stale_tables = set()
+        # The point of each kept branch.
+        self.kept = {}
 
     def begin(self):
         for name in sorted(PARTITIONS.keys() - {MIRRORED}):
@@ -137,6 +139,9 @@ class Sequence:
         target = ["--branch", point.branch, "--target-time", timestamp(point.time)]
         self.check_output(point, self.deployment.tool, "duramen-restore", "export", *target)
         self.counts["past times"] += 3
+        if self.kept:
+            branch, point = self.random.choice(sorted(self.kept.items()))
+            self.check_output(point, self.deployment.tool, "duramen-restore", "export", "--branch", branch, "--latest")
 
     def check_output(self, point, tool, *arguments):
         name, topic = self.random.choice(sorted(point.topics.items()))
