@@ -203,6 +203,25 @@ impl BranchView {
         Ok(found)
     }
 
+    /// Whether the last manifest that this view has read of its own branch is missing from the store, or was replaced. Costs one request,
+    /// or none if the view has read no manifest of the shard.
+    #[doc(hidden)]
+    pub async fn has_lost_end(&self, shard: ShardId) -> Result<bool> {
+        let own = self.inner.logs.last().and_then(|logs| logs.get(usize::from(shard.get())));
+        let Some(log) = own.and_then(OnceCell::get) else { return Ok(false) };
+        match log.check_end().await {
+            Err(crate::Error::Gap { .. }) => Ok(true),
+            checked => checked.map(|()| false),
+        }
+    }
+
+    /// Returns where the shard ends in the store. If that is at least `required_end`, the view continues from there, and forgets the
+    /// manifests that have disappeared. The caller must know that the store holds the same archive, and that they won't return.
+    #[doc(hidden)]
+    pub async fn rewind(&self, shard: ShardId, required_end: Index) -> Result<Index> {
+        self.member_log(self.inner.line.len().saturating_sub(1), shard).await?.reread(required_end).await
+    }
+
     /// The newest readable retention horizon that the view has seen, whether or not it has a window.
     pub async fn horizon(&self) -> Result<Option<Arc<Floor>>> {
         self.inner.horizons.known(self.store()).await

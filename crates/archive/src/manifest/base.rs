@@ -106,7 +106,33 @@ impl Base {
         Ok(rows.with_base(predecessor.clone()))
     }
 
-    async fn before(&self, log: &ManifestLog, horizon: u64) -> Result<Predecessor> {
+    /// Whether the store lacks an object that was written for this base, while the objects that it has replaced can't have been swept.
+    pub(super) async fn is_yet_to_arrive(&self, log: &ManifestLog) -> Result<bool> {
+        if !self.falls_back || self.reference.horizon() <= self.swept {
+            return Ok(false);
+        }
+        match self.check_recent_objects(log).await {
+            Err(error) if error.is_missing() => Ok(true),
+            Err(error) if !error.is_damage() => Err(error),
+            _ => Ok(false),
+        }
+    }
+
+    async fn check_recent_objects(&self, log: &ManifestLog) -> Result<()> {
+        let state = self.load(log).await?;
+        let table = Table { log, state: &state, after: None };
+        let mut position = self.reference.first;
+        while let Some(row) = table.row_from(position, None).await? {
+            if Rewritten::of(row.id).is_some_and(|rewritten| rewritten.horizon > self.swept) {
+                log.store().size(&row.key(log.branch(), log.shard())).await?;
+            }
+            position = row.end;
+        }
+        Ok(())
+    }
+
+    /// The base of the newest horizon before `horizon`.
+    pub(super) async fn before(&self, log: &ManifestLog, horizon: u64) -> Result<Predecessor> {
         let floor = Floor::readable_up_to(log.store(), horizon.saturating_sub(1)).await?;
         let reference = floor.as_ref().and_then(|floor| floor.base(log.branch(), log.shard()));
         // The second condition ends the recursion, even if the horizons were lost and numbered again.

@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use duramen_types::{BranchName, DecodeError, ManifestNumber, ShardId};
+use duramen_types::{BranchName, DecodeError, Index, ManifestNumber, ShardId};
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
 
@@ -16,7 +16,7 @@ use super::log::{LogOptions, ManifestLog};
 use super::state::{HistoryPoint, LogState};
 use crate::paths::ShardFolder;
 use crate::relocation::Relocation;
-use crate::{AccessProblem, Error, Floor, ObjectKey, Result, Store};
+use crate::{AccessProblem, BaseRef, Error, Floor, ObjectKey, Result, Store};
 
 /// How many manifests are fetched at once.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -63,25 +63,51 @@ impl ManifestLog {
                 let (newest_checkpoint, newest) = self.newest_checkpoint(None).await?;
                 let mut state = newest_checkpoint.unwrap_or_else(|| LogState::new(self.start()));
                 self.catch_up(&mut state).await?;
-                if let Some(base) = base.as_ref().filter(|base| state.next <= base.reference.manifest) {
-                    state = LogState::after_base(self.start(), &base.reference);
-                    self.catch_up(&mut state).await?;
-                }
+                let usable = self.reach(&mut state, base.clone()).await?;
                 // Even a corrupt checkpoint proves, by its key, that the manifest log was at least that long.
                 if let Some(newest) =
                     newest.filter(|newest| state.next <= *newest && state.obstacle.is_none())
                 {
                     state.obstacle = Some(self.missing(state.next, &self.checkpoint_key(newest)));
                 }
-                state.base = self.newest_base().await?;
-                if state.base.as_ref().map(|base| &base.reference)
-                    == base.as_ref().map(|base| &base.reference)
-                {
+                let newest = self.newest_base().await?;
+                if reference(newest.as_ref()) == reference(base.as_ref()) {
+                    let is_newest_usable = reference(usable.as_ref()) == reference(newest.as_ref());
+                    state.base = if is_newest_usable { newest } else { usable };
                     return Ok(state);
                 }
-                base = state.base;
+                base = newest;
             }
         })
+    }
+
+    /// Makes `state` reach past `base` if its manifests end too early, and returns the base that its readers can use.
+    ///
+    /// A bucket replica can receive a horizon before both its base and the manifests within it. The log then ends with an obstacle at its
+    /// last manifest or at an earlier base, and stays readable up to there.
+    async fn reach(&self, state: &mut LogState, mut base: Option<Arc<Base>>) -> Result<Option<Arc<Base>>> {
+        let mut first_absent = None;
+        while let Some(ahead) = base.clone().filter(|base| state.next <= base.reference.manifest) {
+            if !ahead.is_yet_to_arrive(self).await? {
+                *state = LogState::after_base(self.start(), &ahead.reference);
+                self.catch_up(state).await?;
+                break;
+            }
+            first_absent = Some(ahead.reference.clone());
+            base = ahead.before(self, ahead.reference.horizon()).await?;
+        }
+        if let Some(absent) = first_absent
+            && state.next <= absent.manifest
+            && state.obstacle.is_none()
+        {
+            let horizon = ObjectKey::Floor { number: absent.horizon() };
+            state.obstacle = Some(self.gap(format!(
+                "manifest {} is missing, and so is the base that {horizon} has put in its place. If this is a bucket replica that will \
+                 receive no more objects, delete that retention horizon and all later ones",
+                state.next
+            )));
+        }
+        Ok(base)
     }
 
     /// The base of the newest horizon. Costs one GET.
@@ -154,6 +180,20 @@ impl ManifestLog {
         {
             self.publish(state);
         }
+    }
+
+    /// Reads the whole manifest log again, and returns where it ends in the store. If that is at least `required_end`, it replaces the
+    /// known state, even if manifests have disappeared.
+    pub(crate) async fn reread(&self, required_end: Index) -> Result<Index> {
+        let _advancing = self.shared.advancing.lock().await;
+        self.shared.horizons.forget();
+        let state = self.load().await?;
+        state.check_whole()?;
+        let end = state.tip.end;
+        if end >= required_end {
+            self.publish(state);
+        }
+        Ok(end)
     }
 
     /// Fails with the cause if any committed manifest could not be read.
@@ -285,4 +325,8 @@ impl ManifestLog {
         let later = later.to_string();
         Error::MissingManifest { key: key.into(), later: later.into(), url }
     }
+}
+
+fn reference(base: Option<&Arc<Base>>) -> Option<&BaseRef> {
+    base.map(|base| &base.reference)
 }

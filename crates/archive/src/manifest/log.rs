@@ -248,7 +248,8 @@ impl ManifestLog {
         let checked = match self.read(last).await? {
             Some(manifest) => self.check_last(&state, &manifest),
             None => Err(self.gap(format!(
-                "manifest {last} has disappeared, so the object store was emptied or replaced"
+                "manifest {last} has disappeared, so the object store was emptied or replaced; put back all objects of which you have a \
+                 copy, and then run `duramenctl archive flush`"
             ))),
         };
         match checked {

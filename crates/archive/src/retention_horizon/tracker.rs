@@ -51,6 +51,11 @@ impl HorizonTracker {
             .take_if(|newest| newest.floor.as_ref().is_none_or(|known| known.nonce != floor.nonce));
     }
 
+    /// Forgets the horizon, because the store may have lost it.
+    pub(crate) fn forget(&self) {
+        *self.known.lock() = None;
+    }
+
     fn cached(&self, number: u64) -> Option<Newest> {
         self.known.lock().clone().filter(|newest| newest.number >= number)
     }
