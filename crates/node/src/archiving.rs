@@ -22,6 +22,7 @@ mod moved;
 mod open;
 mod probe;
 mod read_damage;
+mod reconciliation;
 mod recovery_file;
 mod reports;
 mod restored;

@@ -155,6 +155,7 @@ impl Cluster {
         handlers.register(self, states::serve);
         handlers.register(self, archive_requests::serve_wait);
         handlers.register(self, archive_requests::serve_leader);
+        handlers.register(self, archive_requests::serve_reconcile);
         handlers.register(self, windows::serve_give_up);
         handlers.register(self, recover::serve_inspection);
         handlers.register(self, recover::serve_takeover);

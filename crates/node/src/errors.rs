@@ -207,7 +207,8 @@ pub fn missing_at(stream: &StreamRef, time: HybridTime) -> Error {
 
 pub(crate) fn expired(time: HybridTime, earliest: HybridTime) -> Error {
     let message = format!(
-        "{} has expired from the archive; the earliest available time is {}",
+        "{} has expired from the archive; the earliest available time is {}. For about a week, `duramen-restore --ignore-floor` can \
+         still reach it; first stop the maintenance job, or run `duramen-archiver expire --pause`",
         rfc3339(time),
         rfc3339(earliest)
     );

@@ -304,7 +304,8 @@ impl ShardArchiver {
     /// Checks that the store still holds the history that this archiver continues.
     ///
     /// If the store was emptied or replaced, a new manifest there would be useless, yet its entries would count as archived.
-    async fn check_store(&self) -> duramen_archive::Result<()> {
+    #[doc(hidden)]
+    pub async fn check_store(&self) -> duramen_archive::Result<()> {
         if self.manifest().is_some() {
             return self.log.check_end().await;
         }

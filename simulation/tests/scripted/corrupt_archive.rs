@@ -79,8 +79,6 @@ fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
             message.contains("gap") && message.contains(&format!("manifest {number}")),
             "{shard_error:?}"
         );
-        let flushed = node.archive_flush().await;
-        ensure!(flushed.is_err_and(|error| error.message.contains("shard 1")), "a flush says what it lacks");
 
         // While no client appends, a shard that can't be archived must not cause any writes.
         let closed = objects(&world, "main/closed").await?.len();

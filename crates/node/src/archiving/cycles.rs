@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{Closed, ClosedShard, ClosedTimes};
+use duramen_archive::{Closed, ClosedShard, ClosedTimes, ObjectKey};
 use duramen_replication::shard::{Job, Shard, Waiter, blocked};
 use duramen_telemetry::traced;
 use duramen_types::{HybridTime, Index, ShardId, Term};
@@ -36,6 +36,9 @@ const PURGE_RETRY: Duration = Duration::from_secs(300);
 
 /// How often a cluster member checks for entries to purge, which other nodes may have archived.
 const MEMBER_PURGE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A cycle looks for the previous closed-timestamp object if that is older than this, because the store may have been replaced meanwhile.
+const LAST_OBJECT_TRUST: Duration = Duration::from_secs(60);
 
 /// The shards that a cycle tries to upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +64,8 @@ struct ClosedState {
     times: ClosedTimes,
     /// The time of the last closed-timestamp object that this node wrote. The next object refers to it.
     last: Option<HybridTime>,
+    /// The monotonic time at which that object was written or found. `None` if there is a reason to doubt that the store has it.
+    last_seen: Option<Duration>,
     /// Each shard's position when a cycle of this node last covered it. That includes shards which another node led at the time.
     ends: BTreeMap<ShardId, ShardPosition>,
     changes: Changes,
@@ -88,6 +93,34 @@ impl Closing {
         let mut known = self.known.lock();
         known.times = times;
         known.last = last;
+        known.last_seen = Some(self.context.clock.wall().monotonic());
+    }
+
+    /// Makes the next cycle check that the store still has this node's last object.
+    pub(super) fn doubt_last_object(&self) {
+        self.known.lock().last_seen = None;
+    }
+
+    /// Forgets this node's last object if the store has lost it, because every verification would report a link to it.
+    async fn check_last_object(&self) -> duramen_archive::Result<()> {
+        let now = self.context.clock.wall().monotonic();
+        let is_trusted =
+            self.known.lock().last_seen.is_some_and(|seen| now.saturating_sub(seen) < LAST_OBJECT_TRUST);
+        let Some(time) = self.last() else { return Ok(()) };
+        if is_trusted {
+            return Ok(());
+        }
+        let settings = &self.context.settings;
+        let key = ObjectKey::Closed { branch: settings.branch.clone(), time, node: settings.node };
+        match self.context.store.size(&key).await {
+            Err(error) if error.is_missing() => {
+                tracing::warn!(%key, "the archive has lost this node's last closed timestamp");
+                self.known.lock().last = None;
+                self.uploads.doubt_ends();
+                Ok(())
+            }
+            found => found.map(drop),
+        }
     }
 
     /// The earliest closed timestamp of all shards, which is the recovery point. `None` if it is unknown.
@@ -133,6 +166,7 @@ impl Closing {
     fn wrote(&self, closed: &Closed, further: BTreeMap<ShardId, ShardPosition>) {
         let mut known = self.known.lock();
         known.last = known.last.max(Some(closed.time));
+        known.last_seen = Some(self.context.clock.wall().monotonic());
         known.times.shards.extend(closed.shards.iter().map(|item| (item.shard, item.closed)));
         known.ends.extend(further);
     }
@@ -237,6 +271,11 @@ impl Closing {
                 && let Err(error) = identify(&self.context.store, archive).await
             {
                 self.context.errors.failed(Activity::Store, error.to_string());
+                self.doubt_last_object();
+                return false;
+            }
+            if let Err(error) = self.check_last_object().await {
+                self.context.errors.failed(Activity::Closing, error.to_string());
                 return false;
             }
             // Read before the ticks, which are later than everything applied here. An entry between two ticks needs another cycle.

@@ -16,7 +16,8 @@ use duramen_config as config;
 use duramen_replication::shard::Shard;
 use duramen_state::ShardState;
 use duramen_tiering::{ShardArchiver, check_own};
-use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, Index, ShardId};
+use duramen_types::placement::RECOVERY_TERM_STEP;
+use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, Index, ShardId, Term};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -91,6 +92,24 @@ impl Opening {
     pub(super) fn outdated(&self) -> Option<String> {
         self.outdated.lock().clone()
     }
+
+    /// Makes the node exit for this reason.
+    pub(super) fn outdate(&self, reason: String) {
+        *self.outdated.lock() = Some(reason);
+    }
+}
+
+/// Why the confirmed leader of a shard must exit, if the archive's last entry has the term of a `cluster recover` that it has missed.
+pub(super) fn replaced_by_recovery(shard: &Shard, archived: Term) -> Option<String> {
+    // The old replicas may have held some elections that the recovery didn't know of.
+    let is_replaced = archived.get() > shard.term().saturating_add(RECOVERY_TERM_STEP / 2);
+    is_replaced.then(|| {
+        format!(
+            "`duramenctl cluster recover` has continued shard {} without this node, so the cluster lacks the records that this node has \
+             acknowledged since. Don't start the node again, and keep its directory (runbook, \"Committed entries contradicted\")",
+            shard.id
+        )
+    })
 }
 
 /// How the store is reached, as the configuration says.
@@ -311,14 +330,15 @@ pub(super) async fn open_shard(
     let end = log.tip().end;
     if end > shard.recovered_end && !shard.has_peers() {
         let error = OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
-        *context.opening.outdated.lock() = Some(error.to_string());
+        context.opening.outdate(error.to_string());
         return Err(error);
     }
     if let Err(error) = check_own(&context.wal, &context.settings.branch, shard.id, log.tip()) {
         // A rejected start has appended an entry of its own, so the next start sees a conflict instead of a short Raft log. But if
         // another node leads now, the conflict only means that it has archived entries that this node lacks.
         if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.is_up_to_date().await {
-            *context.opening.outdated.lock() = Some(error.to_string());
+            let reason = replaced_by_recovery(shard, log.tip().term).unwrap_or_else(|| error.to_string());
+            context.opening.outdate(reason);
         }
         return Err(error.into());
     }

@@ -18,7 +18,7 @@ use tracing::{Instrument as _, field};
 
 use super::context::Context;
 use super::errors::Activity;
-use super::open::open_shard;
+use super::open::{open_shard, replaced_by_recovery};
 use super::{ArchiverSlot, OpenArchive};
 
 /// The minimum time between two requested uploads of one shard.
@@ -49,6 +49,8 @@ pub(super) struct Requests {
     last_result: watch::Sender<UploadResult>,
     /// The last attempt failed.
     failing: AtomicBool,
+    /// The store may have lost the last manifest. No attempt succeeds before it has found that manifest, even with nothing to upload.
+    is_end_in_doubt: AtomicBool,
 }
 
 /// The result of the latest upload that had waiters.
@@ -111,6 +113,13 @@ impl Uploads {
     pub(super) fn request(&self, shard: ShardId) {
         if let Some(requests) = self.requests.get(&shard) {
             requests.soon.notify_one();
+        }
+    }
+
+    /// Makes the next attempt of each shard check that the store still has its last manifest.
+    pub(super) fn doubt_ends(&self) {
+        for requests in self.requests.values() {
+            requests.is_end_in_doubt.store(true, Ordering::Release);
         }
     }
 
@@ -218,6 +227,13 @@ impl Uploads {
             bytes = field::Empty
         );
         let cut = async {
+            if let Some(requests) = self.requests.get(&shard.id)
+                && requests.is_end_in_doubt.load(Ordering::Acquire)
+            {
+                let checked = archiver.check_store().await;
+                checked.map_err(|source| duramen_tiering::Error::Archive { shard: shard.id, source })?;
+                requests.is_end_in_doubt.store(false, Ordering::Release);
+            }
             if is_due {
                 return archiver
                     .cut(&self.context.wal, through, |boundary| opened.reached(shard, boundary))
@@ -247,6 +263,11 @@ impl Uploads {
                     "archived"
                 );
                 Ok(())
+            }
+            Err(error) if shard.has_peers() && is_lost_race(&error) => {
+                // An old and a new leader overlap for a moment. If the other writer is anything else, reopening reports that.
+                tracing::info!(shard = %shard.id, %error, "another node has archived the shard; continuing from its end");
+                self.reopen(opened, shard, archiver, &error).await.and(Err(UploadFailure::Transient))
             }
             Err(error) => {
                 self.context.metrics.upload_failed();
@@ -321,6 +342,11 @@ impl Uploads {
                 self.context.errors.failed(Activity::Shard(shard.id), error.to_string());
                 // None of this node's history may be archived any more, in any shard.
                 self.competing_writer.store(true, Ordering::Release);
+                if let Ok(archived) = opened.view.end(shard.id).await
+                    && let Some(reason) = replaced_by_recovery(shard, archived.term)
+                {
+                    self.context.opening.outdate(reason);
+                }
                 Err(UploadFailure::Permanent)
             }
             Err(error) => {
@@ -352,4 +378,9 @@ impl Uploads {
         let wal = self.context.wal.clone();
         matches!(self.context.settings.blocking.run(move || wal.sync()).await, Ok(Ok(())))
     }
+}
+
+/// Whether another writer has committed a manifest first.
+const fn is_lost_race(error: &duramen_tiering::Error) -> bool {
+    matches!(error, duramen_tiering::Error::Archive { source: duramen_archive::Error::Lost { .. }, .. })
 }

@@ -9,8 +9,8 @@ use duramen_api::status::{ArchiveStatus, ArchiveTrouble, ArchivedShard};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::{Message, ReplicaId};
 use duramen_replication::shard::Shard;
-use duramen_types::Index;
-use futures::future::{BoxFuture, try_join_all};
+use duramen_types::{FeatureLevel, Index, ShardId};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::archiving::SnapshotReport;
@@ -67,6 +67,19 @@ impl ShardCall for FindLeader {
 
 pub(super) async fn serve_leader(cluster: Arc<Cluster>, shard: Arc<Shard>, _: FindLeader) -> Result<Leader> {
     cluster.find_leader(ShardRef::Local(shard)).await
+}
+
+/// Asks a node to [reconcile](crate::archiving::ArchiveTask::reconcile) its archive. Nodes of release 0.4.0 and older don't know it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ReconcileArchive {}
+
+impl ShardCall for ReconcileArchive {
+    const METHOD: Method = Method::ReconcileArchive;
+    type Response = ();
+}
+
+pub(super) async fn serve_reconcile(cluster: Arc<Cluster>, _: Arc<Shard>, _: ReconcileArchive) -> Result<()> {
+    cluster.local.archive()?.reconcile().await
 }
 
 impl Cluster {
@@ -199,11 +212,53 @@ impl Cluster {
 
     /// Archives all shards on their leaders, and advances their closed timestamps.
     pub(crate) async fn flush_everywhere(&self) -> Result<()> {
+        self.flush_with(|| Box::pin(self.flush_leaders())).await
+    }
+
+    /// An operator's flush. It also confirms that the store has each shard's last manifest, and otherwise uploads those entries again.
+    pub(crate) async fn reconcile_and_flush(&self) -> Result<()> {
+        self.flush_with(|| {
+            Box::pin(async move {
+                let reconciled = self.reconcile_everywhere().await;
+                // The other shards are archived in any case.
+                let flushed = self.flush_leaders().await;
+                reconciled.and(flushed)
+            })
+        })
+        .await
+    }
+
+    async fn flush_leaders(&self) -> Result<()> {
+        self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await.map(drop)
+    }
+
+    /// Reconciles the archive on every reachable node, because followers read it too. Only the leaders have to succeed.
+    async fn reconcile_everywhere(&self) -> Result<()> {
+        let Some(Member { peers, .. }) = &self.member else { return self.local.archive()?.reconcile().await };
+        let leaders = BTreeSet::from_iter(self.leaders().await?.into_iter().filter_map(|leader| leader.node));
+        let is_older =
+            |node| peers.levels_of(node).is_some_and(|levels| levels.supported <= FeatureLevel::MERGING);
+        let mut calls = Vec::new();
+        for node in self.local.shards.members().replicas.iter().copied() {
+            let leads = leaders.contains(&node.get());
+            if node != peers.id() && (is_older(node) || !leads && !self.router.is_reachable(node)) {
+                continue;
+            }
+            calls.push(async move {
+                let result = self.router.call_node(node, ShardId::META, &ReconcileArchive {}).await;
+                if leads { result } else { Ok(()) }
+            });
+        }
+        join_all(calls).await.into_iter().collect()
+    }
+
+    /// Repeats `attempt` for as long as it fails because leaders change.
+    async fn flush_with<'a>(&'a self, attempt: impl Fn() -> BoxFuture<'a, Result<()>> + Send) -> Result<()> {
         let started = Instant::now();
         loop {
             let before = self.known_terms();
-            match self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await {
-                Ok(_) => break,
+            match attempt().await {
+                Ok(()) => break,
                 Err(error) => {
                     if let Some(member) = self.member.as_ref().filter(|_| self.local.shards.has_placement()) {
                         member.exchange.run_once().await;

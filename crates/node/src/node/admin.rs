@@ -118,9 +118,9 @@ impl Node {
     }
 
     /// Archives everything that is committed, and advances every shard's closed timestamp past it, so that `--latest` restores to this
-    /// point. Returns the archive's status afterwards.
+    /// point. Entries whose manifests the store has lost are uploaded again. Returns the archive's status afterwards.
     pub async fn archive_flush(&self) -> Result<ArchiveStatus> {
-        self.0.cluster.flush_everywhere().await?;
+        self.0.cluster.reconcile_and_flush().await?;
         self.0.cluster.archive_status().await
     }
 

@@ -34,6 +34,7 @@ pub(crate) enum Method {
     AskOutcomes = 21,
     AbortTransaction = 22,
     ReadPastStates = 23,
+    ReconcileArchive = 24,
 }
 
 /// The replicas that may execute a call.
@@ -50,7 +51,7 @@ impl Method {
     pub(super) const fn executor(self) -> Executor {
         match self {
             Self::ReadKnownTopics => Executor::AnyVoter,
-            Self::InspectReplicas | Self::TakeOver => Executor::AnyReplica,
+            Self::InspectReplicas | Self::TakeOver | Self::ReconcileArchive => Executor::AnyReplica,
             _ => Executor::ConnectedVoter,
         }
     }

@@ -1,0 +1,93 @@
+//! Compares the archive's ends with the store, and uploads again what the store has lost (ADR 54).
+//!
+//! A new upload reuses the numbers of the lost manifests, which conflicts with a copy that is still putting them back. So only an
+//! operator's flush starts this. Until then, a shard whose last manifest is missing stops archiving, and reports an error.
+
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result};
+use duramen_types::{Index, ShardId};
+use futures::future::{BoxFuture, join_all};
+use tokio::time::timeout;
+
+use super::moved::refresh_fence;
+use super::open::{OpenError, claim};
+use super::uploads::UploadTrigger;
+use super::{ArchiveTask, FLUSH_TIMEOUT, OpenArchive};
+
+/// How long to wait for the store before leaving a shard to its upload task, which retries.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum RewindError {
+    #[error(
+        "it ends at index {stored}, but this node's WAL begins at index {local}; put the missing objects back, or see \"Bucket lost\" in \
+         the runbook"
+    )]
+    Purged { stored: Index, local: Index },
+    #[error(transparent)]
+    Open(#[from] OpenError),
+}
+
+impl ArchiveTask {
+    /// Makes this node continue from the manifests that the store has now. Fails if a shard that it leads has lost entries that it can't
+    /// upload again. Whatever the result, the next flush succeeds only if the store has the last manifest of each such shard.
+    pub(crate) fn reconcile(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // The flush reports an archive that is not open.
+            let Some(opened) = self.context.opening.opened() else { return Ok(()) };
+            self.uploads.doubt_ends();
+            self.closing.doubt_last_object();
+            let shards = join_all(opened.view.shard_ids().map(|id| self.reconcile_shard(&opened, id)));
+            // The recovery of a bucket can bring back the fence of an aborted move.
+            let fence = timeout(LOOKUP_TIMEOUT, refresh_fence(&self.context));
+            let (results, _) = tokio::join!(timeout(FLUSH_TIMEOUT, shards), fence);
+            results.unwrap_or_default().into_iter().collect()
+        })
+    }
+
+    async fn reconcile_shard(&self, opened: &OpenArchive, id: ShardId) -> Result<()> {
+        if !matches!(timeout(LOOKUP_TIMEOUT, opened.view.has_lost_end(id)).await, Ok(Ok(true))) {
+            return Ok(());
+        }
+        let Err(error) = self.rewind(opened, id).await else { return Ok(()) };
+        if !self.uploads.led().any(|(shard, _)| shard.id == id) {
+            tracing::debug!(shard = %id, %error, "failed to follow an archive that has lost manifests");
+            return Ok(());
+        }
+        let message = format!(
+            "the archive at {} has lost entries of shard {id}, which can't be uploaded again: {error}",
+            self.url()
+        );
+        Err(Error::new(Code::Unavailable, message))
+    }
+
+    async fn rewind(&self, opened: &OpenArchive, id: ShardId) -> std::result::Result<(), RewindError> {
+        let context = &self.context;
+        let settings = &context.settings;
+        let archive = settings.id.ok_or(OpenError::Unbound)?;
+        claim(&context.store, archive, &settings.branch, settings.cluster).await.map_err(OpenError::from)?;
+        let led = self.uploads.led().find(|(shard, _)| shard.id == id);
+        let (Some((shard, _)), Some(open)) = (led, opened.shards.get(&id)) else {
+            // This node only reads the shard, and will find the leader's new manifests.
+            opened.view.rewind(id, Index::ZERO).await.map_err(OpenError::from)?;
+            return Ok(());
+        };
+        let mut slot = open.archiver.lock().await;
+        let lost_end = super::archived(shard);
+        let local = context.wal.log_state(id).purged.map_or(Index::ZERO, |purged| purged.index.next());
+        let stored = opened.view.rewind(id, local).await.map_err(OpenError::from)?;
+        if stored < local {
+            return Err(RewindError::Purged { stored, local });
+        }
+        tracing::warn!(shard = %id, %stored, %lost_end, "the archive has lost manifests; uploading their entries again");
+        if let Some(archiver) = &mut slot.archiver {
+            archiver.reload(&context.wal, &opened.view, &opened.history).await.map_err(OpenError::from)?;
+            opened.reached(shard, archiver.boundary());
+        }
+        drop(slot);
+        // This includes the node's own entries, because a follower may have purged them. The flush retries, and reports any error.
+        let _ = self.uploads.cut(opened, shard, lost_end, UploadTrigger::AnyEntry).await;
+        Ok(())
+    }
+}
