@@ -1,4 +1,6 @@
 //! `{branch}/deleted.json`: marks a branch as deleted. Only expiry deletes the branch's segments, with its usual checks and delays.
+//!
+//! `{branch}/undeleted/{nonce}.json` cancels one marker for good, because the recovery of a bucket can bring a removed marker back.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +10,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::document::Document;
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::paths::DocumentKey;
 use crate::{
     BranchView, Expired, Floor, FormatError, History, HistoryError, MAX_PUT_BYTES, Owner, Result, Store,
@@ -16,6 +18,25 @@ use crate::{
 };
 
 const DOCUMENT: Document = Document { format: "duramen-deleted", oldest: 1, version: 1 };
+const UNDELETION: Document = Document { format: "duramen-undeleted", oldest: 1, version: 1 };
+
+/// The record that a deletion was undone. Only its existence counts.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Undeletion {
+    /// The time in the cancelled marker, so that two commands write the same bytes.
+    pub deleted: HybridTime,
+}
+
+impl Undeletion {
+    pub(crate) fn encode(&self) -> Bytes {
+        UNDELETION.encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        Ok(UNDELETION.decode(bytes)?)
+    }
+}
 
 /// The record of a branch's deletion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,8 +90,24 @@ impl DeletionMarker {
         })
     }
 
-    /// Reads the branch's marker; `None` if the branch is not deleted. Costs one request.
+    /// Reads the branch's marker; `None` if the branch is not deleted. Costs one request, and another if there is a marker.
     pub async fn read(store: &Store, branch: &BranchName) -> Result<Option<Self>> {
+        match Self::read_stored(store, branch).await? {
+            Some(marker) if !marker.is_cancelled(store).await? => Ok(Some(marker)),
+            _ => Ok(None),
+        }
+    }
+
+    fn undeletion_key(&self) -> DocumentKey {
+        DocumentKey::Undeletion { branch: self.branch.clone(), nonce: self.nonce }
+    }
+
+    async fn is_cancelled(&self, store: &Store) -> Result<bool> {
+        Ok(store.read_document(&self.undeletion_key(), MAX_DOCUMENT_BYTES, |_| Ok(())).await?.is_some())
+    }
+
+    /// Like [`Self::read`], but also returns a cancelled marker.
+    async fn read_stored(store: &Store, branch: &BranchName) -> Result<Option<Self>> {
         let decode = |bytes: &[u8]| match Self::decode(bytes)? {
             marker if marker.branch == *branch => Ok(marker),
             _ => Err(DecodeError::invalid(DOCUMENT.format, "its branch doesn't match its key").into()),
@@ -81,13 +118,23 @@ impl DeletionMarker {
     /// Writes the marker. Fails with [`Error::Exists`](crate::Error::Exists) if the branch has another one.
     pub async fn write(&self, store: &Store) -> Result<()> {
         crate::check_not_moved(store).await?;
-        store.create_document(&DocumentKey::DeletionMarker(self.branch.clone()), self.encode()).await
+        let key = DocumentKey::DeletionMarker(self.branch.clone());
+        if let Some(old) = Self::read_stored(store, &self.branch).await?
+            && old.is_cancelled(store).await?
+        {
+            store.delete_document(&key).await?;
+        }
+        store.create_document(&key, self.encode()).await
     }
 
-    /// Removes the marker. The caller must have made sure that expiry has deleted none of the branch's data, and is not about to.
+    /// Cancels and removes the marker. The caller must have made sure that expiry has deleted none of the branch's data, and is not about to.
     pub async fn remove(&self, store: &Store) -> Result<()> {
         crate::check_not_moved(store).await?;
-        store.delete_document(&DocumentKey::DeletionMarker(self.branch.clone())).await
+        // Older releases know only the marker, and a node's credentials can't delete it. So it is removed first, and the branch
+        // is never undeleted for only some of the tools.
+        store.delete_document(&DocumentKey::DeletionMarker(self.branch.clone())).await?;
+        let record = Undeletion { deleted: self.deleted }.encode();
+        store.create_document(&self.undeletion_key(), record).await
     }
 
     /// Returns whether the branch's manifests have changed since the deletion. A node is then still using it, and it must not expire.

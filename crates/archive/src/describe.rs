@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::copy::LockRecord;
+use crate::deletion_marker::Undeletion;
 use crate::descriptor::Descriptor;
 use crate::encryption::Wrapping;
 use crate::manifest::{Checkpoint, Page};
@@ -47,6 +48,7 @@ pub async fn describe_document(store: &Store, key: &DocumentKey) -> crate::Resul
             marker.tokens = marker.tokens.map(|_| "***".to_owned());
             to_json(&marker)
         }),
+        DocumentKey::Undeletion { .. } => Undeletion::decode(bytes).map(|record| to_json(&record)),
         DocumentKey::AbortLock(_) => LockRecord::decode(bytes).map(|record| to_json(&record)),
         DocumentKey::Pending => Descriptor::decode(bytes).map(|pending| to_json(&pending.body())),
         DocumentKey::Relocation => Relocation::decode(bytes).map(|relocation| to_json(&relocation)),

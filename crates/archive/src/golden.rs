@@ -160,6 +160,14 @@ fn deletion_marker_and_drill_report_match_golden_files() {
         |bytes| fix_document_checksum(bytes),
         |bytes| crate::DeletionMarker::decode(bytes),
     );
+    let undeletion = crate::deletion_marker::Undeletion { deleted: CREATED };
+    assert_golden_round_trip(
+        "undeleted.json",
+        &undeletion,
+        &undeletion.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| crate::deletion_marker::Undeletion::decode(bytes),
+    );
     let report = crate::DrillReport {
         branch: name("main"),
         time: CREATED.next(),

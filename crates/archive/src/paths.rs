@@ -9,6 +9,7 @@
 //! branches/{branch}.json
 //! {branch}/owner.json
 //! {branch}/deleted.json
+//! {branch}/undeleted/{nonce}.json
 //! {branch}/closed/{time:020}-{node}
 //! {branch}/shard-{shard:04}/manifest/{number:020}
 //! {branch}/shard-{shard:04}/checkpoint/{number:020}
@@ -114,6 +115,12 @@ pub enum DocumentKey {
     /// The new location of an archive that was moved.
     Relocation,
     Wrapping(Uuid),
+    /// The record that cancels the deletion marker with this nonce.
+    #[doc(hidden)]
+    Undeletion {
+        branch: BranchName,
+        nonce: Uuid,
+    },
 }
 
 impl DocumentKey {
@@ -126,6 +133,9 @@ impl DocumentKey {
             ["moved"] => Self::Relocation,
             ["_keys", id] => Self::Wrapping(id.parse().ok()?),
             [branch, "deleted"] => Self::DeletionMarker(BranchName::parse(branch).ok()?),
+            [branch, "undeleted", nonce] => {
+                Self::Undeletion { branch: BranchName::parse(branch).ok()?, nonce: nonce.parse().ok()? }
+            }
             ["verdicts", "drills", branch, number] => {
                 Self::DrillReport { branch: BranchName::parse(branch).ok()?, number: number.parse().ok()? }
             }
@@ -143,6 +153,7 @@ impl fmt::Display for DocumentKey {
             Self::Relocation => f.write_str("moved.json"),
             Self::Wrapping(id) => write!(f, "{KEYS}{id}"),
             Self::DeletionMarker(branch) => write!(f, "{branch}/deleted.json"),
+            Self::Undeletion { branch, nonce } => write!(f, "{branch}/undeleted/{nonce}.json"),
             Self::DrillReport { branch, number } => write!(f, "{}{number:020}.json", drills_prefix(branch)),
         }
     }

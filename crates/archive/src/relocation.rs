@@ -58,7 +58,8 @@ impl Relocation {
 
     pub(crate) fn error(&self, store: &Store) -> Error {
         let reason = format!(
-            "it has moved to {:?}; use that archive, once `duramen-archiver copy --finish` has succeeded",
+            "it has moved to {0:?}; use that archive, once `duramen-archiver copy --finish` has succeeded. If that move was aborted, and \
+             a recovery of this bucket has brought its fence back, run `duramen-archiver copy --to {0:?} --abort --destination-lost`",
             self.destination
         );
         AccessProblem::Moved.error(store, reason)

@@ -38,7 +38,9 @@ fn deletion_is_guarded_listed_and_reversible() -> Result<()> {
     for (name, was_deleted) in [("owned", true), ("unused", true), ("unused", false)] {
         ensure!(archive.json(&format!("branch undelete {name}"))?["was_deleted"] == was_deleted);
     }
-    ensure!(archive.keys("")? == before && archive.json("list")?["deleted"] == json!([]));
+    let added = Vec::from_iter(archive.keys("")?.symmetric_difference(&before).cloned());
+    ensure!(added.len() == 2 && added.iter().all(|key| key.contains("/undeleted/")), "{added:?}");
+    ensure!(archive.json("list")?["deleted"] == json!([]));
     run_and_stop(archive.node("owned"), &["read orders"])
 }
 

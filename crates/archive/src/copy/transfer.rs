@@ -59,7 +59,8 @@ impl<'a> Selection<'a> {
                 .map(|at| &self.ends[at])
         };
         match (&object.key, DocumentKey::parse(&object.path)) {
-            (Some(ObjectKey::Branch(_) | ObjectKey::Page { .. }), _) => true,
+            (Some(ObjectKey::Branch(_) | ObjectKey::Page { .. }), _)
+            | (_, Some(DocumentKey::Undeletion { .. })) => true,
             (Some(ObjectKey::Manifest { branch, shard, number }), _) => {
                 !end_of(branch, shard).is_ok_and(|end| end.is_fenced && *number >= end.next)
             }
