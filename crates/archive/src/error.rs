@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_types::{BranchName, ClusterId, DecodeError, Index, ShardId, counted};
 
-use crate::AccessProblem;
+use crate::{AccessProblem, Owner};
 
 /// The result type of archive operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -125,11 +125,7 @@ pub enum Error {
     UnknownBranch { url: Arc<str>, branch: BranchName, known: Vec<BranchName> },
     #[error("branch {branch} already exists in {url}; choose another name")]
     BranchExists { url: Arc<str>, branch: BranchName },
-    #[error(
-        "branch {branch} of {url} is written by cluster {owner}, but this node belongs to cluster {us}. If that cluster's data was \
-         lost, restore it with `duramen-restore hydrate --to DIR --latest`. If that cluster is still running, create a separate branch \
-         for this node with `duramen-restore branch`"
-    )]
+    #[error("{}", owned(.url, .branch, *.owner, *.us))]
     Owned { url: Arc<str>, branch: BranchName, owner: ClusterId, us: ClusterId },
     /// Another writer committed the manifest first. Refresh the manifest log and upload again from its new end.
     #[error(
@@ -174,6 +170,25 @@ fn no_credentials_now(at: &At, attempts: u32, reason: &str) -> String {
              check the credential source"
         )
     })
+}
+
+fn owned(url: &str, branch: &BranchName, owner: ClusterId, us: ClusterId) -> String {
+    if owner == Owner::KEPT {
+        return format!(
+            "branch {branch} of {url} keeps a point in time, which a node would change; read it with `duramen-restore export`, or start \
+             the node on a copy from `duramen-restore hydrate --copy --branch {branch} --latest --to DIR`"
+        );
+    }
+    if us == Owner::KEPT {
+        return format!(
+            "branch {branch} of {url} can't be kept, because cluster {owner} has already started on it; choose another name"
+        );
+    }
+    format!(
+        "branch {branch} of {url} is written by cluster {owner}, but this node belongs to cluster {us}. If that cluster's data was \
+         lost, restore it with `duramen-restore hydrate --to DIR --latest`. If that cluster is still running, create a separate branch \
+         for this node with `duramen-restore branch`"
+    )
 }
 
 fn newer(key: &str, url: &str, reason: &DecodeError) -> String {
@@ -313,6 +328,15 @@ pub(crate) fn is_about_credentials(code: &str) -> bool {
     )
 }
 
+/// Returns whether a store's response says that an immutability policy, a retention policy or a legal hold protects the object.
+pub(crate) fn is_lock(response: &str) -> bool {
+    // An item of an Azure batch has no code, only a reason such as "the blob is immutable due to a policy".
+    any_word(response, |word| {
+        word.starts_with("BlobImmutableDueTo")
+            || matches!(word, "RetentionPolicyNotMet" | "ObjectUnderActiveHold")
+    }) || response.contains("is immutable due to")
+}
+
 /// Returns whether any word of `reason` satisfies the predicate. The store's error code is one of those words.
 fn any_word(reason: &str, predicate: impl Fn(&str) -> bool) -> bool {
     reason.split(|c: char| !c.is_ascii_alphanumeric()).any(predicate)
@@ -351,7 +375,9 @@ fn rejection(reason: &str) -> String {
 
 /// Returns the hint to append to the message of a rejected request, or an empty string.
 fn rejected_hint(reason: &str) -> &'static str {
-    if any_word(reason, |word| word == "InvalidObjectState") {
+    if is_lock(reason) {
+        "; a retention policy or a legal hold protects the object, so it can be deleted only after that has ended"
+    } else if any_word(reason, |word| matches!(word, "InvalidObjectState" | "BlobArchived")) {
         "; the object is in a storage class that can't be read immediately, so restore it from that class, and remove the lifecycle \
          rule that moves objects under this prefix"
     } else if reason.contains("redirect") || any_word(reason, |word| word == "PermanentRedirect") {
@@ -379,7 +405,8 @@ const fn permission_hint(operation: Operation) -> &'static str {
         }
         Operation::List => "grant s3:ListBucket on the bucket (or read permission on the directory)",
         Operation::Delete => {
-            "deleting needs credentials with s3:DeleteObject on the prefix (or write permission on the directory)"
+            "deleting needs credentials with s3:DeleteObject on the prefix (or write permission on the directory), and no retention \
+             policy may protect the object"
         }
     }
 }

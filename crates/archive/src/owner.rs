@@ -21,6 +21,10 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// The owner of a kept branch, on which no node may start. No cluster has this id, because theirs are random UUIDs.
+    #[doc(hidden)]
+    pub const KEPT: ClusterId = ClusterId::from_bytes([0; 16]);
+
     /// Claims `branch` for `cluster`. Succeeds if `cluster` already owns it.
     ///
     /// Fails with [`Error::Owned`] if another cluster owns the branch. Fails with [`Error::UnknownBranch`], without writing anything, if

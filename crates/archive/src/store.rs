@@ -394,12 +394,14 @@ impl Store {
 
     /// Returns whether the bucket had versioning enabled when the object was written. Deleting such an object frees no space.
     ///
-    /// Returns `None` for Google Cloud Storage, which gives every object a version.
+    /// Returns `None` if the store may keep deleted objects without showing that. Google Cloud Storage gives every object a version, and
+    /// Azure's soft delete needs none.
     pub async fn is_versioned(&self, key: &ObjectKey) -> Result<Option<bool>> {
         if self.url().starts_with("gs:") {
             return Ok(None);
         }
-        Ok(Some(requests::head(self, key).await?.version.is_some_and(|version| version != "null")))
+        let has_version = requests::head(self, key).await?.version.is_some_and(|version| version != "null");
+        Ok(if !has_version && self.url().starts_with("az:") { None } else { Some(has_version) })
     }
 
     /// Lists the objects in `folder` whose paths sort after `after`, in path order.

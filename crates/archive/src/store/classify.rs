@@ -9,7 +9,7 @@ use rustls::CertificateError;
 
 use super::credentials::{NoCredentials, causes};
 use super::response::{ErrorClass, ErrorResponse};
-use crate::error::UNTRUSTED_CERTIFICATE;
+use crate::error::{UNTRUSTED_CERTIFICATE, is_lock};
 use crate::{At, Error, Operation};
 
 /// Converts an `object_store` error. `attempts` is set to 1 here, and corrected after the last attempt has failed.
@@ -17,6 +17,9 @@ pub(super) fn classify(at: At, error: &StoreError) -> Error {
     let whole = causes(error);
     let response = ErrorResponse::of(&whole);
     tracing::debug!(%at, error = %whole, "a request to the object store failed");
+    if at.operation == Operation::Delete && is_lock(&response.summary) {
+        return Error::Refused { at, reason: response.summary };
+    }
     // A conflict on a create means that the object may exist. The caller reads it back to find out.
     let is_conflict = at.operation == Operation::Create
         && matches!(error, StoreError::AlreadyExists { .. } | StoreError::Precondition { .. });

@@ -87,7 +87,7 @@ impl ErrorClass {
             // S3 sends them with 400 or 403.
             code if crate::error::is_about_credentials(code) => Self::Denied,
             "RequestTimeTooSkewed" => Self::Denied,
-            "InvalidObjectState" => Self::Rejected,
+            "InvalidObjectState" | "BlobArchived" => Self::Rejected,
             _ => return None,
         })
     }
@@ -176,6 +176,7 @@ mod tests {
             ("BadDigest", Some(ErrorClass::Transient)),
             ("ThrottlingException", Some(ErrorClass::Throttled)),
             ("ExpiredToken", Some(ErrorClass::Denied)),
+            ("BlobArchived", Some(ErrorClass::Rejected)),
             ("InvalidArgument", None),
         ] {
             let found = response("400 Bad Request", &format!("<Error><Code>{code}</Code></Error>"));
