@@ -2,7 +2,7 @@
 
 mod undelete;
 
-use duramen_archive::{Branch, BranchView, DeletionMarker, Floor, Store};
+use duramen_archive::{Branch, BranchView, DeletionMarker, Floor, Owner, Store};
 use duramen_types::{BranchName, HybridTime};
 use serde::Serialize;
 
@@ -79,6 +79,10 @@ pub struct DeletionPlan {
     pub already_deleted: bool,
     /// The time of the last archived entry in the branch's history.
     pub last_entry: HybridTime,
+    /// Whether the branch keeps a point in time.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_kept: bool,
     #[serde(skip)]
     marker: DeletionMarker,
     #[serde(skip)]
@@ -108,7 +112,9 @@ impl DeletionPlan {
         for shard in view.shard_ids() {
             last_entry = last_entry.max(view.end(shard).await?.time);
         }
-        Ok(Self { result, already_deleted, last_entry, marker, default_from: default_from.clone() })
+        let is_kept =
+            matches!(Owner::read(store, branch).await, Ok(Some(owner)) if owner.cluster == Owner::KEPT);
+        Ok(Self { result, already_deleted, last_entry, is_kept, marker, default_from: default_from.clone() })
     }
 
     /// Marks the branch as deleted, with one PUT. Any manifest that is newer than the plan suspends the deletion.

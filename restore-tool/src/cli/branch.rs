@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, stdin};
 
 use clap::{Args, Subcommand};
-use duramen_archive::Store;
+use duramen_archive::{Branch, Owner, Store};
 use duramen_restore::{
     BranchOptions, DeletedBranch, DeletionError, DeletionPlan, Listing, deleted_branch, undelete_branch,
 };
@@ -47,7 +47,7 @@ pub(crate) enum BranchCommand {
     Delete {
         /// Branch to delete
         name: BranchName,
-        /// The branch's name again, instead of the prompt for a branch that a cluster has owned
+        /// The branch's name again, instead of the prompt for a branch that is kept, or that a cluster has owned
         #[arg(long, value_name = "NAME")]
         confirm: Option<String>,
         /// Check the deletion and print its effect, without writing anything
@@ -73,6 +73,9 @@ pub(crate) struct CreateArgs {
     pub name: Option<BranchName>,
     #[command(flatten)]
     pub target: TargetArgs,
+    /// Keep this point in time until the branch is deleted: no node can start on the branch
+    #[arg(long, requires = "name")]
+    keep: bool,
     /// Print the plan without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -112,12 +115,21 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: BranchArgs, no
 }
 
 async fn create(store: &Store, common: &CommonArgs, args: CreateArgs, now: HybridTime) -> Result {
-    let CreateArgs { on, name, target, dry_run, verbosity } = args;
+    let CreateArgs { on, name, target, keep, dry_run, verbosity } = args;
     let target = optional_target(&target, now)?.ok_or_else(|| missing_target(name.as_ref()))?;
+    if keep && name.as_ref().is_some_and(Branch::is_copy) {
+        return Err(CommandError::usage(format!(
+            "a branch whose name begins with `{}` expires; choose another name for --keep",
+            Branch::COPY
+        )));
+    }
     let options = BranchOptions { dry_run, ..BranchOptions::default() };
     let parent = branch_selection::for_write(store, &on, "branching").await?;
     let (report, view) =
         duramen_restore::branch_and_parent(store, &parent, name.as_ref(), &target, &options).await?;
+    if keep && !dry_run {
+        Owner::claim(store, &report.branch, Owner::KEPT).await.map_err(duramen_restore::Error::from)?;
+    }
     let mut details =
         PlanDetails { verbosity, left_out: left_out(&view, common, &report.plan).await, content: None };
     // Branching is fast regardless of the data size. Counting the content is not, so do it only on request.
@@ -126,7 +138,18 @@ async fn create(store: &Store, common: &CommonArgs, args: CreateArgs, now: Hybri
     }
     let topic_disagreements = topics::check(store, &report.plan).await;
     print::show(common, &WithTopics { report: &report, topic_disagreements }, || {
-        print::branch(&report, &details, &archive(common, &report.plan), dry_run)
+        if keep && !dry_run {
+            return print::kept_branch(&report, &details);
+        }
+        let mut text = print::branch(&report, &details, &archive(common, &report.plan), dry_run);
+        if name.is_some() && !Branch::is_copy(&report.branch) {
+            line!(
+                text,
+                "note: a node changes its branch, even if clients only read. To keep this point in time instead, add --keep, and inspect \
+                 it with `export` or `hydrate --copy`"
+            );
+        }
+        text
     })?;
     Ok(CommandOutcome::Done)
 }
@@ -214,13 +237,18 @@ async fn delete(
 
 fn ask_for_name(plan: &DeletionPlan) -> Result<String> {
     let name = &plan.result.branch;
-    let warning = format!(
-        "a cluster has owned branch {name}, and its nodes may still be running (the last entry is from {})",
-        when::format(plan.last_entry)
-    );
+    let last = when::format(plan.last_entry);
+    let (warning, first) = if plan.is_kept {
+        (format!("branch {name} keeps a point in time (the last entry is from {last})"), "")
+    } else {
+        let warning = format!(
+            "a cluster has owned branch {name}, and its nodes may still be running (the last entry is from {last})"
+        );
+        (warning, "stop those nodes, and ")
+    };
     if !stdin().is_terminal() {
         return Err(CommandError::usage(format!(
-            "{warning}. Nothing was changed; stop those nodes, and add --confirm {name}"
+            "{warning}. Nothing was changed; {first}add --confirm {name}"
         )));
     }
     eprint!("warning: {warning}.\nType the branch's name to delete it: ");

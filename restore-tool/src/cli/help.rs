@@ -50,6 +50,7 @@ A node that starts on the new branch with an empty data directory reads older re
 
 Examples:
   duramen-restore branch create before-the-incident --target-time 2026-11-21T14:29:59Z
+  duramen-restore branch create year-end --target-name year-end --keep
   duramen-restore branch create rollback --target-name before-deploy --dry-run";
 
 pub(super) const BRANCH_LIST: &str = "\

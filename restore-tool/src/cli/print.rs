@@ -103,6 +103,9 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
         let kind = if branch.is_copy { "copy" } else { "branch" };
         return line!(text, "  expired    this {kind} is no longer retained");
     }
+    if branch.owner.is_some_and(|owner| owner.cluster == duramen_archive::Owner::KEPT) {
+        line!(text, "  kept       no node can start on it");
+    }
     if branch.kept_until.is_some() {
         line!(text, "  kept       until {}, or longer if a node writes to it", timestamp(branch.kept_until));
     }
@@ -239,6 +242,18 @@ pub(crate) fn branch(report: &BranchReport, details: &PlanDetails, archive: &str
         ),
         (false, false) => line!(text, "branch {name} already exists at the same restore position"),
     }
+    if let Some(note) = &report.note {
+        line!(text, "note: {note}");
+    }
+    text
+}
+
+pub(crate) fn kept_branch(report: &BranchReport, details: &PlanDetails) -> String {
+    let mut text = plan(&report.plan, details);
+    let name = &report.branch;
+    line!(text, "branch {name} keeps this point in time until you delete it, and no node can start on it");
+    line!(text, "  to read a stream: duramen-restore export STREAM --branch {name} --latest");
+    line!(text, "  to run a node:    duramen-restore hydrate --copy --branch {name} --latest --to DIR");
     if let Some(note) = &report.note {
         line!(text, "note: {note}");
     }

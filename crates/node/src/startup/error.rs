@@ -115,7 +115,8 @@ impl StartError {
             return match &self {
                 // Usually the data directory was lost, and this node is meant to replace it.
                 Self::Archive(duramen_archive::Error::Owned { url, branch, owner, .. })
-                    if disk.open_read(&dir.join(datadir::NODE)).is_err() =>
+                    if *owner != duramen_archive::Owner::KEPT
+                        && disk.open_read(&dir.join(datadir::NODE)).is_err() =>
                 {
                     Self::Other(format!(
                         "branch {branch} of {url} is owned by cluster {owner}, but this data directory is \
