@@ -5,6 +5,7 @@
 //! segments in expiry notes, and delete the segments that were noted a week ago. A run can be killed at any point, because each step
 //! depends only on durable state.
 
+mod deletion;
 mod horizon;
 mod inventory;
 mod losses;
@@ -15,12 +16,12 @@ mod survey;
 use std::time::Duration;
 
 use duramen_archive::{
-    Branch, Expired, Floor, HistoryError, Identity, MAX_PUT_BYTES, ManifestLog, ObjectKey, Store,
-    check_not_moved, paths,
+    Branch, Expired, Floor, HistoryError, Identity, ManifestLog, ObjectKey, Store, check_not_moved, paths,
 };
 use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::TryStreamExt as _;
 
+pub(crate) use self::deletion::{DELETES_PER_BATCH, Rejected, delete_all};
 pub(crate) use self::horizon::first_without_window;
 pub(crate) use self::inventory::Inventory;
 pub(crate) use self::losses::AcceptedLosses;
@@ -34,9 +35,6 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const DELETION_DELAY: Duration = DAY.saturating_mul(7);
 /// The same after an `erase` command. Bucket replicas and nodes first receive the new objects.
 pub(crate) const HURRIED_DELETION_DELAY: Duration = DAY;
-const MAX_CONCURRENT_DELETES: usize = 32;
-/// In a merged archive, a run checks before each batch of deletes that it was not paused.
-pub(crate) const DELETES_PER_BATCH: usize = 1000;
 
 /// The options of an expiry run.
 #[derive(Debug, Clone, Copy, Default)]
@@ -118,7 +116,7 @@ impl From<duramen_archive::Error> for Error {
 ///
 /// It neither merges nor sweeps, unlike [`maintain`](crate::maintenance::maintain).
 pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
-    Ok(run(store, options, Trigger::Job, None).await?.report)
+    run(store, options, Trigger::Job, None).await?.into_report()
 }
 
 /// The result of expiry's steps, from which the rest of a maintenance run continues.
@@ -128,11 +126,20 @@ pub(crate) struct Expiry {
     pub was_hosted: bool,
     /// It has every hold, branch and instant restore that existed when `floor` was written.
     pub inventory: Inventory,
+    pub rejected: Option<Rejected>,
     /// The changed notes. A dry run and the first run with a window don't write them.
     notes: Vec<Expired>,
 }
 
 impl Expiry {
+    /// The result of a run that has no further steps.
+    pub(crate) fn into_report(self) -> Result<Report> {
+        match self.rejected {
+            Some(rejected) => Err(rejected.first.into()),
+            None => Ok(self.report),
+        }
+    }
+
     /// The segments of a manifest log that have expired, or are about to.
     pub(crate) async fn note(&self, log: &ManifestLog) -> Result<Expired> {
         match self.notes.iter().find(|note| (&note.branch, note.shard) == (log.branch(), log.shard())) {
@@ -183,17 +190,19 @@ pub(crate) async fn run(
         }
     }
     let notes = std::mem::take(&mut survey.notes);
+    let mut rejected = None;
     if options.delete && last.is_some() {
         for note in &notes {
             note.write(store).await?;
         }
-        delete_all(store, &floor, std::mem::take(&mut survey.due)).await?;
+        delete_all(store, &floor, std::mem::take(&mut survey.due), &mut rejected).await?;
     }
     Ok(Expiry {
         report: Report::of(survey, floor.clone(), last.as_ref(), options),
         floor,
         was_hosted,
         inventory,
+        rejected,
         notes,
     })
 }
@@ -229,21 +238,6 @@ async fn check_never_merged(store: &Store) -> Result<()> {
                 )));
             }
         }
-    }
-    Ok(())
-}
-
-/// Deletes objects for the run whose last horizon is `floor`. In a merged archive, a later horizon stops it.
-pub(crate) async fn delete_all(store: &Store, floor: &Floor, keys: Vec<ObjectKey>) -> Result<()> {
-    let next = ObjectKey::Floor { number: floor.number + 1 };
-    for batch in keys.chunks(DELETES_PER_BATCH) {
-        if floor.merging.is_some() && store.get_if_present(&next, MAX_PUT_BYTES).await?.is_some() {
-            return Err(Error::Overtaken(next.to_string()));
-        }
-        let delete = |key| async move {
-            store.delete(&key).await.map(|()| duramen_failpoint::reached_named("merge.deleted"))
-        };
-        stream::iter(batch.to_vec()).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await?;
     }
     Ok(())
 }

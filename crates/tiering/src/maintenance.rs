@@ -12,12 +12,14 @@
 //! | `commit` | the run's chain of horizons |
 //! | `sweep` | deleting the objects that were replaced a week ago |
 //! | `erasure_check` | proving that no dead batch is left |
+//! | `impact` | what users lose if the horizon moves, for confirmations |
 //! | `settings`, `rebuild` | the other commands that write a horizon |
 
 mod audit;
 mod clock_jumps;
 mod commit;
 mod erasure_check;
+mod impact;
 mod liveness;
 mod plan;
 mod rebuild;
@@ -38,6 +40,8 @@ use uuid::Uuid;
 use self::audit::Audit;
 use self::commit::Commits;
 pub use self::erasure_check::{ErasureCause, ErasureFinding, ErasureReport, ErasureRequest, check_erasure};
+#[doc(hidden)]
+pub use self::impact::Impact;
 use self::liveness::{Liveness, Roots};
 use self::plan::{Examination, Planner};
 pub use self::rebuild::{RebuildOptions, RebuiltBase, rebuild};
@@ -88,7 +92,7 @@ pub fn maintain_and_erase<'a>(
     Box::pin(async move {
         let expiry = Box::pin(expiry::run(store, options, trigger, erase)).await?;
         let Some(merging) = &expiry.floor.merging else {
-            return Ok(MaintenanceReport { expiry: expiry.report, merging: None });
+            return Ok(MaintenanceReport { expiry: expiry.into_report()?, merging: None });
         };
         let mut report = MergeReport {
             hosted: merging.hosted,
@@ -182,7 +186,10 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn execute(mut self) -> Result<()> {
-        let Expiry { inventory, floor, .. } = self.expiry;
+        let Expiry { inventory, floor, rejected, .. } = self.expiry;
+        if let Some(rejected) = rejected {
+            self.report.add_problem(format_args!("{rejected}"));
+        }
         // The nodes' timestamps keep the age going after a run whose clock was ahead, but only if they write.
         let is_idle = self.expiry.report.idle_since.is_some();
         let latest = if is_idle { floor.runs.latest } else { floor.runs.latest.min(floor.writers.latest) };

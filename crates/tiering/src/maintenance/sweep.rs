@@ -18,7 +18,7 @@ use super::audit::Audit;
 use super::commit::Commits;
 use super::liveness::{Liveness, Roots};
 use super::{Error, MergeReport, Result};
-use crate::expiry::{DELETES_PER_BATCH, Inventory, delete_all};
+use crate::expiry::{DELETES_PER_BATCH, Inventory, Rejected, delete_all};
 
 pub(super) struct Sweep<'a> {
     inventory: &'a Inventory,
@@ -29,6 +29,7 @@ pub(super) struct Sweep<'a> {
     audit: &'a mut Audit,
     report: &'a mut MergeReport,
     batch: Vec<ObjectKey>,
+    rejected: Option<Rejected>,
 }
 
 /// One manifest log, as the sweep's horizon and the newest one have it. The newest can list a replaced object again, after a repair.
@@ -68,6 +69,7 @@ impl<'a> Sweep<'a> {
             audit,
             report,
             batch: Vec::new(),
+            rejected: None,
         }
     }
 
@@ -92,7 +94,11 @@ impl<'a> Sweep<'a> {
                 self.closed_timestamps(summary.view.branch()).await?;
             }
         }
-        self.flush().await
+        self.flush().await?;
+        if let Some(rejected) = &self.rejected {
+            self.report.add_problem(format_args!("{rejected}"));
+        }
+        Ok(())
     }
 
     async fn sweep_shard(&mut self, log: &ManifestLog, keeps_metadata: bool) -> Result<()> {
@@ -250,6 +256,6 @@ impl<'a> Sweep<'a> {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        delete_all(self.store, self.commits.last(), std::mem::take(&mut self.batch)).await
+        delete_all(self.store, self.commits.last(), std::mem::take(&mut self.batch), &mut self.rejected).await
     }
 }
