@@ -156,7 +156,7 @@ pub struct Expire {
     /// Change the archive, instead of doing a dry run
     #[arg(long)]
     pub delete: bool,
-    /// Skip the confirmation for a first or shorter window, for enabling merging, and for --floor and --lost
+    /// Skip the confirmation for a first or shorter window, for enabling merging or ending hosted runs, and for --floor and --lost
     #[arg(long, requires = "delete")]
     pub yes: bool,
 }
@@ -169,9 +169,12 @@ pub struct Erase {
     /// Only check that no segment holds a record that was deleted by --before, and exit with 1 otherwise
     #[arg(long, requires = "before")]
     pub check: bool,
-    /// Branch whose deletions are checked [default: the one that was written last, except copies]
+    /// Branch whose deletions are checked [default: the latest successor of DURAMEN_BRANCH or main]
     #[arg(long, value_name = "NAME", requires = "check")]
     pub branch: Option<BranchName>,
+    /// Stream or topic that must have been deleted by --before, such as default/customers; repeatable
+    #[arg(long, value_name = "TENANT/STREAM", requires = "check", value_parser = crate::erase::parse_topic)]
+    pub stream: Vec<(TenantName, StreamName)>,
     /// Other branch whose own records may remain; repeatable
     #[arg(long, value_name = "NAME", requires = "check")]
     pub ignore_branch: Vec<BranchName>,

@@ -1,16 +1,16 @@
 //! The `erase` command.
 
-use duramen_archive::{Floor, Identity, Store};
+use duramen_archive::{Branch, Floor, Identity, Store};
 use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options};
 use duramen_tiering::maintenance::{
     EraseRequest, ErasureCause, ErasureRequest, Trigger, check_erasure, maintain_and_erase,
 };
-use duramen_types::{HybridTime, StreamName, TenantName};
+use duramen_types::{BranchName, HybridTime, StreamName, TenantName};
 
-use crate::cli::Erase;
-use crate::{expire, versioning};
+use crate::cli::{Erase, UsageError};
+use crate::{expire, impact, versioning};
 
 pub async fn run(store: &Store, arguments: &Erase, json: bool) -> anyhow::Result<()> {
     // This unwraps the key, and an unavailable KMS has its own exit code.
@@ -26,11 +26,14 @@ pub async fn run(store: &Store, arguments: &Erase, json: bool) -> anyhow::Result
         let report = maintain_and_erase(store, &Options::default(), trigger, request, &|_| {}).await?;
         let warning = format!(
             "No stream in {} will be restorable to a time before {}, and copies and deleted branches that were last written before then \
-             will lapse. After a day, nothing can undo that",
+             will lapse. Consumers of compacted streams will no longer get the records that compaction had removed by then. After a \
+             day, nothing can undo that",
             store.url(),
             when::format(report.expiry.floor)
         );
-        expire::ask(&warning, &report)?;
+        let mut warnings = vec![warning];
+        warnings.extend(impact::warnings(store, report.expiry.floor).await);
+        expire::ask(&warnings.join(". "), &report)?;
     }
     let options = Options { delete: !arguments.dry_run, ..Options::default() };
     expire::run_and_print(store, &options, trigger, request, json).await
@@ -47,10 +50,35 @@ pub fn parse_topic(text: &str) -> Result<(TenantName, StreamName), String> {
     }
 }
 
+/// The latest successor of `DURAMEN_BRANCH` or `main`, as for a restore. `None` if the variable is unset, and there is no `main`.
+async fn default_branch(store: &Store) -> anyhow::Result<Option<BranchName>> {
+    let from = match std::env::var("DURAMEN_BRANCH").ok().filter(|name| !name.is_empty()) {
+        Some(name) => BranchName::parse(&name)
+            .map_err(|error| UsageError(format!("DURAMEN_BRANCH is invalid: {error}")))?,
+        None if Branch::list(store).await?.contains(&BranchName::default()) => BranchName::default(),
+        None => return Ok(None),
+    };
+    let meant = duramen_restore::meant(store, &from).await?;
+    if meant.open.is_empty() {
+        return Ok(Some(meant.branch));
+    }
+    let options = Vec::from_iter(meant.open.iter().map(|candidate| format!("--branch {}", candidate.branch)));
+    let message = format!(
+        "the history of {from} continues on several branches, so nothing was checked; name the branch on which the records were \
+         deleted, which `duramenctl archive status` shows: {}",
+        options.join(" or ")
+    );
+    Err(UsageError(message).into())
+}
+
 async fn check(store: &Store, arguments: &Erase, before: HybridTime, json: bool) -> anyhow::Result<()> {
     let display = ProgressDisplay::new("checking");
     let mut request = ErasureRequest::new(before);
-    request.branch.clone_from(&arguments.branch);
+    request.branch = match &arguments.branch {
+        Some(branch) => Some(branch.clone()),
+        None => default_branch(store).await?,
+    };
+    request.deleted_streams.clone_from(&arguments.stream);
     request.ignored_branches.clone_from(&arguments.ignore_branch);
     request.counted_tombstones.clone_from(&arguments.count_tombstones);
     request.ignored_tombstones.clone_from(&arguments.ignore_tombstones);

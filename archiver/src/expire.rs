@@ -1,6 +1,7 @@
 //! The `expire` command. It asks for confirmation before it expires more than a routine daily run would.
 
 use std::io::{IsTerminal as _, stdin};
+use std::time::Duration;
 
 use duramen_archive::{Branch, Floor, Identity, Store};
 use duramen_text::progress::ProgressDisplay;
@@ -9,10 +10,14 @@ use duramen_tiering::expiry::{Error, Options};
 use duramen_tiering::maintenance::{
     self, EraseRequest, MaintenanceReport, Progress, Trigger, maintain_and_erase,
 };
+use duramen_types::HybridTime;
 use parking_lot::Mutex;
 
 use crate::cli::Expire;
-use crate::versioning;
+use crate::{impact, versioning};
+
+/// The horizon lies this far before the start of the window.
+const HORIZON_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
 pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Result<()> {
     if store.key().is_some() {
@@ -122,9 +127,15 @@ async fn confirm(
     let is_shorter = |last: &Floor| options.window.is_some_and(|window| window < last.window());
     let last = Floor::newest(store).await.map_err(Error::from)?;
     let enables_merging = trigger != Trigger::Job && last.as_ref().is_none_or(|last| last.merging.is_none());
-    let reason = match last.filter(Floor::has_window) {
+    let ends_hosting =
+        last.as_ref().is_some_and(|last| ends_hosting_by_accident(last, options, trigger, erase));
+    let last = last.filter(Floor::has_window);
+    let shortens = last.as_ref().is_some_and(is_shorter);
+    let reason = match last {
         None if options.window.is_some() => Some(format!(
-            "After the first deletion, every node and tool that uses this archive must run this release or a newer one{}",
+            "This sets a retention window of {}, and a longer one won't bring those times back. After the first deletion, every node \
+             and tool that uses this archive must run this release or a newer one{}",
+            humantime::format_duration(options.window.unwrap_or_default()),
             lapsing_copies_warning(store).await.map_err(Error::from)?
         )),
         Some(last) if is_shorter(&last) => Some(format!(
@@ -137,7 +148,7 @@ async fn confirm(
         _ if !options.lost.is_empty() => {
             Some("Runs will no longer miss the lost objects, and will delete the segments that only a lost branch needed".to_owned())
         }
-        _ if enables_merging => None,
+        _ if enables_merging || ends_hosting => None,
         _ => return Ok(()),
     };
     let report =
@@ -152,6 +163,14 @@ async fn confirm(
                 when::format(report.expiry.floor)
             ),
         );
+        let mut horizon = report.expiry.floor;
+        let window = Duration::from_secs(report.expiry.window_seconds);
+        let eventual = store.clock().now().before(window).before(HORIZON_MARGIN);
+        if shortens && eventual > horizon {
+            horizon = eventual;
+            warnings.push(catch_up_warning(eventual, trigger));
+        }
+        warnings.extend(impact::warnings(store, horizon).await);
         let idle = report.expiry.idle_since.map(when::format);
         warnings.extend(idle.map(|time| {
             format!("The last write to the archive was at {time}, so check this machine's clock")
@@ -162,6 +181,31 @@ async fn confirm(
         warnings.push("The nodes will stop hosting the daily runs, unless you add --hosted".to_owned());
     }
     ask(&warnings.join(". "), &report)
+}
+
+/// Whether the run changes a setting of a hosted archive, and lacks `--hosted`. A scheduled job repeats the settings, and means to take over.
+fn ends_hosting_by_accident(
+    last: &Floor,
+    options: &Options<'_>,
+    trigger: Trigger,
+    erase: Option<EraseRequest>,
+) -> bool {
+    let is_hosted = last.merging.as_ref().is_some_and(|merging| merging.hosted);
+    let changes_window = options.window.is_some_and(|window| window.as_secs() != last.window_seconds);
+    let changes_erasure = erase == Some(EraseRequest::Continuous(!last.erasure().continuous));
+    is_hosted && trigger != Trigger::EnableHosting && (changes_window || changes_erasure)
+}
+
+fn catch_up_warning(horizon: HybridTime, trigger: Trigger) -> String {
+    let horizon = when::format(horizon);
+    if trigger == Trigger::EnableHosting {
+        format!(
+            "The new window also gives up the times before {horizon}, but hosted runs never catch up, so the shorter window and its \
+             erasure deadline apply only with --floor {horizon}"
+        )
+    } else {
+        format!("The new window also gives up the times before {horizon}, by one more day in each daily run")
+    }
 }
 
 /// Fails unless the operator confirms. `report` is that of a dry run.

@@ -4,6 +4,7 @@ mod cli;
 mod copy;
 mod erase;
 mod expire;
+mod impact;
 mod key;
 mod rebuild;
 mod rebuild_identity;

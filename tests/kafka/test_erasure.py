@@ -25,7 +25,8 @@ def archiver(node, day, *arguments, code=0):
 
 
 def causes(node, before, *options):
-    result = archiver(node, 0, "erase", "--check", "--before", before, *options, code=None)
+    branch = ["--branch", node.settings["archive.branch"]] if "archive.branch" in node.settings else []
+    result = archiver(node, 0, "erase", "--check", "--before", before, *branch, *options, code=None)
     assert result.stdout, result.stderr
     found = {finding["cause"] for finding in json.loads(result.stdout)["findings"]}
     assert result.returncode == bool(found)

@@ -139,4 +139,4 @@ Examples:
   # A day later, unless the daily run has done it
   duramen-archiver erase --archive s3://bucket/prefix --yes
   # Check the result
-  duramen-archiver erase --archive s3://bucket/prefix --check --before 2027-01-04T12:00:00Z";
+  duramen-archiver erase --archive s3://bucket/prefix --check --before 2027-01-04T12:00:00Z --stream default/customers";

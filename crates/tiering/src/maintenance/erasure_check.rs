@@ -46,8 +46,10 @@ const LONGEST_UPLOAD: Duration = Duration::from_secs(60);
 pub struct ErasureRequest {
     /// The time of the last deletion.
     pub before: HybridTime,
-    /// The branch whose deletions are checked. The default is the permanent branch that was written last.
+    /// The branch whose deletions are checked. It may be omitted if the archive has only one branch that is neither a copy nor deleted.
     pub branch: Option<BranchName>,
+    /// The streams or topics that must have been deleted by then.
+    pub deleted_streams: Vec<(TenantName, StreamName)>,
     /// The other branches whose own records may remain.
     pub ignored_branches: Vec<BranchName>,
     /// The topics whose tombstones count as deletions, even if they are not known to have been compacted.
@@ -63,6 +65,7 @@ impl ErasureRequest {
         Self {
             before,
             branch: None,
+            deleted_streams: Vec::new(),
             ignored_branches: Vec::new(),
             counted_tombstones: Vec::new(),
             ignored_tombstones: Vec::new(),
@@ -117,19 +120,20 @@ pub async fn check_erasure(
     if let Some(unknown) = ignored.iter().chain(branch).find(|name| !inventory.branches.contains_key(*name)) {
         return Err(Error::Usage(format!("the archive has no branch {unknown}")));
     }
-    let candidates = inventory
+    let mut candidates = inventory
         .branches
         .iter()
         .filter(|(name, summary)| branch.map_or(summary.is_permanent(), |branch| branch == *name));
-    let (name, summary) = candidates
-        .max_by_key(|(_, summary)| summary.written)
-        .ok_or_else(|| Error::Usage("select a branch with --branch".to_owned()))?;
+    let (Some((name, summary)), None) = (candidates.next(), candidates.next()) else {
+        return Err(Error::Usage("select a branch with --branch".to_owned()));
+    };
     let kept = floor
         .kept(summary.view.branch())
         .ok_or_else(|| Error::Usage(format!("branch {name} has lapsed; select another one")))?;
 
     let mut deletions = BTreeMap::new();
     let mut counted_topics = BTreeSet::new();
+    let mut existing = BTreeSet::new();
     let mut topics = KeyedTopics::default();
     for shard in inventory.identity.shard_ids() {
         let rows = summary.view.shard(shard).await?;
@@ -137,6 +141,8 @@ pub async fn check_erasure(
         let retained = history.state_at(&rows, kept.end(shard)).await?;
         let state = Box::pin(past::state_from(history, &rows, before, kept.end(shard))).await?;
         request.check_topics(&state, inventory.identity.shards)?;
+        let present = state.streams().map(|(_, stream)| topic_of(stream));
+        existing.extend(present.filter(|topic| request.deleted_streams.contains(topic)));
         let counted = state.streams().filter(|(id, stream)| {
             !stream.name.is_system() && deletes_keys(request, &state, *id) && !request.ignores(stream)
         });
@@ -164,11 +170,18 @@ pub async fn check_erasure(
         judged_at: before,
         checked_segments: 0,
         findings: Vec::new(),
+        deleted_streams: names(&request.deleted_streams),
         counted_tombstones: names(&Vec::from_iter(counted_topics)),
         ignored_tombstones: names(&request.ignored_tombstones),
         ignored_partitioning: names(&request.ignored_partitioning),
     };
     topics.causes().for_each(|cause| report.add(cause, None));
+    for stream in names(&Vec::from_iter(existing)) {
+        report.add(ErasureCause::NotDeleted { stream }, None);
+    }
+    if let Some(restored) = summary.view.line().find(|member| skips(&inventory, member, before)) {
+        report.add(ErasureCause::Undone { branch: restored.name.clone(), restored: restored.created }, None);
+    }
     if summary.latest < before {
         report.add(ErasureCause::NotArchived, None);
     }
@@ -202,6 +215,14 @@ pub async fn check_erasure(
 
 fn names(topics: &[(TenantName, StreamName)]) -> Vec<String> {
     topics.iter().map(|(tenant, name)| format!("{tenant}/{name}")).collect()
+}
+
+/// Whether the branch `member` was restored after `time` to an earlier point, which its parent had passed. The deletions
+/// that the parent has made in between are then undone.
+fn skips(inventory: &Inventory, member: &Branch, time: HybridTime) -> bool {
+    let Some(parent) = member.ancestry.last() else { return false };
+    let has_continued = inventory.branches.get(&parent.branch).is_none_or(|old| old.written > parent.time);
+    parent.time < time && member.created > time && has_continued
 }
 
 /// The branch that was writing this branch's history at `time`.

@@ -74,6 +74,7 @@ impl Maintainer {
     pub fn is_erased(&self, site: &Site, text: &str) -> Result<bool> {
         block_on(async {
             let mut request = ErasureRequest::new(site.horizon);
+            request.branch = Some(site.cluster.branch());
             // The keys go to random partitions, and the erased one gets a tombstone in each.
             let topic = stream_ref(TOPIC);
             request.ignored_partitioning.push((topic.tenant, topic.name));

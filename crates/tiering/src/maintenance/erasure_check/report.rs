@@ -59,6 +59,15 @@ pub enum ErasureCause {
     /// A file among the segments that is none, such as that of an interrupted upload.
     StrayFile,
     Unreadable,
+    /// A stream that must be gone existed at the checked time.
+    NotDeleted {
+        stream: String,
+    },
+    /// A later restore has returned the whole log to a time before the checked one.
+    Undone {
+        branch: BranchName,
+        restored: HybridTime,
+    },
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -82,6 +91,8 @@ pub struct ErasureReport {
     pub checked_segments: u64,
     /// It is empty if everything is erased.
     pub findings: Vec<ErasureFinding>,
+    /// The streams that had to be gone.
+    pub deleted_streams: Vec<String>,
     /// The topics whose tombstones count as deletions. In any other stream, a null value is an ordinary record.
     pub counted_tombstones: Vec<String>,
     /// The topics whose tombstones, or whose partitioning, were not checked on request.
@@ -147,9 +158,19 @@ impl fmt::Display for ErasureCause {
                 "the stream events until {} have expired, and a restore among them may have copied deleted records; check that time instead",
                 when::format(*until)
             ),
+            Self::NotDeleted { stream } => write!(
+                f,
+                "{stream} exists on this branch at that time; check the branch on which it was deleted, or delete it and check a later time"
+            ),
+            Self::Undone { branch, restored } => write!(
+                f,
+                "branch {branch} was restored to an earlier time at {}, which has undone any deletions in between; repeat them, and \
+                 erase before a later time",
+                when::format(*restored)
+            ),
             Self::StrayFile => f.write_str("unknown files or interrupted uploads may hold any records; delete them"),
             Self::RetentionWindow => f.write_str("the retention window still covers deleted records; wait, or run `duramen-archiver erase --before TIME`"),
-            Self::Branch { branch } => write!(f, "branch {branch} keeps older records; run `duramen-restore branch delete {branch}`, and erase before a later time"),
+            Self::Branch { branch } => write!(f, "branch {branch} keeps older records; if nobody needs that branch any more, run `duramen-restore branch delete {branch}`, and erase before a later time"),
             Self::Hold { hold } => write!(f, "hold {hold} keeps deleted records; see `duramen-restore hold list`"),
             Self::NotThinned => f.write_str("deleted records have expired, but share segments with others; run `duramen-archiver erase`"),
             Self::AwaitingDeletion => f.write_str("replaced or expired segments await their deletion; the first run a day after an `erase` deletes them"),
