@@ -2,6 +2,9 @@
 
 mod export_key;
 
+use std::time::Duration;
+
+use duramen_text::when;
 use serde_json::Value;
 
 use crate::admin::{self, Action};
@@ -75,7 +78,23 @@ fn summary(status: &Value) -> Vec<(&'static str, String)> {
         ("recovery point", time(&status["closed_through"])),
         ("lag", lag),
     ];
-    rows.into_iter().chain(maintenance(&status["maintenance"])).chain(errors).collect()
+    let state = &status["maintenance"];
+    rows.into_iter().chain(retention(state)).chain(maintenance(state)).chain(errors).collect()
+}
+
+/// Returns no rows for a node that doesn't report the retention window, or has not read it yet.
+fn retention(state: &Value) -> Vec<(&'static str, String)> {
+    if state["merging"].is_null() || state["erases"].is_null() {
+        return Vec::new();
+    }
+    let Some(seconds) = state["window_seconds"].as_u64() else {
+        return vec![("retention", "no window, so nothing expires".to_owned())];
+    };
+    let window = when::format_days(Duration::from_secs(seconds));
+    vec![
+        ("retention", format!("{window}, with the horizon at {}", time(&state["horizon"]))),
+        ("erasure", if state["erases"] == true { "on" } else { "off" }.to_owned()),
+    ]
 }
 
 /// Returns no rows for a node that doesn't report maintenance.

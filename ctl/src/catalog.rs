@@ -274,11 +274,8 @@ pub async fn restore_point(
     command: &RestorePointCommand,
     as_json: bool,
 ) -> Result<(), CommandError> {
-    let (points, kept_until) = match command {
-        RestorePointCommand::Create { name } => {
-            let (point, kept_until) = client.create_restore_point_with_expiry(name).await?;
-            (vec![point], kept_until)
-        }
+    let points = match command {
+        RestorePointCommand::Create { name } => vec![client.create_restore_point_with_expiry(name).await?],
         RestorePointCommand::Delete { name } => {
             let time = client.delete_restore_point(name).await?;
             if as_json {
@@ -286,31 +283,32 @@ pub async fn restore_point(
             }
             return output::line(&format!("deleted restore point {name}"));
         }
-        RestorePointCommand::List => (
+        RestorePointCommand::List => {
             all_pages(async |page: Option<String>| {
-                client.list_restore_points(PAGE_SIZE, page.as_deref()).await
+                client.list_restore_points_with_expiry(PAGE_SIZE, page.as_deref()).await
             })
-            .await?,
-            None,
-        ),
+            .await?
+        }
     };
     if as_json {
-        return points.iter().try_for_each(|point| {
+        return points.iter().try_for_each(|(point, kept_until)| {
             let mut shown = with_time(json!({ "name": point.name }), point.time);
-            if let Some(time) = kept_until {
+            if let Some(time) = *kept_until {
                 shown["kept_until"] = time_json(time);
+                shown["expired"] = (time == point.time).into();
             }
             output::json(&shown)
         });
     }
-    let row = |point: &RestorePoint| {
-        [output::visible(&point.name), when::format(point.time)]
-            .into_iter()
-            .chain(kept_until.map(when::format))
-            .collect()
+    let row = |(point, kept_until): &(RestorePoint, Option<HybridTime>)| {
+        let until =
+            kept_until.map(|time| if time == point.time { "expired".to_owned() } else { when::format(time) });
+        [output::visible(&point.name), when::format(point.time)].into_iter().chain(until).collect()
     };
-    let heads: Vec<_> =
-        ["restore point", "time"].into_iter().chain(kept_until.map(|_| "can be restored until")).collect();
+    let mut heads = vec!["restore point", "time"];
+    if points.iter().any(|(_, kept_until)| kept_until.is_some()) {
+        heads.push("can be restored until");
+    }
     output::table(&heads, points.iter().map(row).collect())
 }
 

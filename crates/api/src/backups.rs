@@ -29,6 +29,9 @@ pub struct Maintenance {
     pub freed_objects: Option<u64>,
     pub freed_bytes: Option<u64>,
     pub error: Option<String>,
+    pub window_seconds: Option<u64>,
+    pub horizon: Option<u64>,
+    pub erases: bool,
 }
 
 /// Whether the archive is encrypted, and whether its keys are at risk.

@@ -208,6 +208,6 @@ pub struct TenantInfo {
 pub struct RestorePointInfo {
     pub name: duramen_types::RestorePointName,
     pub time: HybridTime,
-    /// It can be restored at least until this time. `None` if the archive is not known to expire.
+    /// The point can be restored at least until this time, which equals `time` if it has expired. `None` if the archive is not known to expire.
     pub kept_until: Option<HybridTime>,
 }

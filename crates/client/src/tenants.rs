@@ -58,14 +58,36 @@ impl Client {
         page_size: u32,
         page: Option<&str>,
     ) -> Result<Page<RestorePoint>, Error> {
+        let list = self.request_restore_points(page_size, page).await?;
+        Ok(Page::new(list.restore_points.into_iter().map(Into::into).collect(), list.next_page_token))
+    }
+
+    /// Like [`list_restore_points`](Self::list_restore_points), with the time until which each point can at least be restored, if the
+    /// archive is known to expire data. For a point that has expired, that is the point's own time.
+    pub async fn list_restore_points_with_expiry(
+        &self,
+        page_size: u32,
+        page: Option<&str>,
+    ) -> Result<Page<(RestorePoint, Option<HybridTime>)>, Error> {
+        let list = self.request_restore_points(page_size, page).await?;
+        let with_expiry = |point: v1::RestorePoint| {
+            let kept_until = point.kept_until.map(HybridTime::from_micros);
+            (point.into(), kept_until)
+        };
+        Ok(Page::new(list.restore_points.into_iter().map(with_expiry).collect(), list.next_page_token))
+    }
+
+    async fn request_restore_points(
+        &self,
+        page_size: u32,
+        page: Option<&str>,
+    ) -> Result<v1::ListRestorePointsResponse, Error> {
         let request =
             v1::ListRestorePointsRequest { page_size, page_token: page.unwrap_or_default().to_owned() };
-        let list = self
-            .call("listing restore points", Effect::None, request, |mut log, request| async move {
-                log.list_restore_points(request).await
-            })
-            .await?;
-        Ok(Page::new(list.restore_points.into_iter().map(Into::into).collect(), list.next_page_token))
+        self.call("listing restore points", Effect::None, request, |mut log, request| async move {
+            log.list_restore_points(request).await
+        })
+        .await
     }
 
     /// Deletes a restore point, and returns the time of the deletion. Its point in time stays restorable.

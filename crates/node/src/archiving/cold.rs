@@ -335,14 +335,17 @@ impl ColdReads {
     }
 
     /// Like [`Context::bounded`], but an object that a restore didn't download is not reported as corruption.
-    async fn within<T>(
+    async fn within<T: Send>(
         &self,
         readable: &Readable,
         work: impl Future<Output = std::result::Result<T, HistoryError>>,
     ) -> Result<T> {
         let done =
             tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.context.store_timeout())?;
-        done.map_err(|error| self.context.partial_read_error(&error, readable.rest.as_ref()))
+        match done {
+            Ok(done) => Ok(done),
+            Err(error) => Err(self.context.past_read_error(&error, readable.rest.as_ref()).await),
+        }
     }
 }
 
@@ -370,14 +373,17 @@ impl ColdReader {
     /// The next batch with its base offset and the hybrid time of its append; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(Offset, Batch, HybridTime)>> {
         let next = tokio::time::timeout(STORE_TIMEOUT, self.reader.next()).await;
-        let found = next.map_err(|_| self.context.store_timeout())?.map_err(|error| {
-            if let Some(rest) = self.rest.as_ref().filter(|_| error.missing().is_some()) {
-                return rest.clone();
+        let found = match next.map_err(|_| self.context.store_timeout())? {
+            Ok(found) => found,
+            Err(error) => {
+                if let Some(rest) = self.rest.as_ref().filter(|_| error.missing().is_some()) {
+                    return Err(rest.clone());
+                }
+                let mut error = self.context.past_read_error(&error, None).await;
+                error.message = format!("stream {}, offset {}: {}", self.name, self.position, error.message);
+                return Err(error);
             }
-            let mut error = self.context.read_error(&error);
-            error.message = format!("stream {}, offset {}: {}", self.name, self.position, error.message);
-            error
-        })?;
+        };
         let Some(found) = found else { return Ok(None) };
         let batch = Batch::from_trusted(found.batch.clone()).map_err(|error| {
             let message =

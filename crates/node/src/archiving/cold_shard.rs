@@ -49,7 +49,10 @@ impl ColdShard {
         let Ok(Scan { slices, next }) = timeout(STORE_TIMEOUT, scan).await else {
             return (Vec::new(), Err(self.context.store_timeout()));
         };
-        (slices, next.map_err(|error| self.error(&error)))
+        match next {
+            Ok(next) => (slices, Ok(next)),
+            Err(error) => (slices, Err(self.context.past_read_error(&error, self.rest()).await)),
+        }
     }
 
     /// The base of the stream's first batch in `offsets` that was appended after `time`. Those offsets precede the entry at `end`.
@@ -133,7 +136,7 @@ impl ColdShard {
                 Code::Unavailable,
                 format!("the records have moved within the archive, so try again: {error}"),
             ),
-            _ => self.error(error),
+            _ => self.context.past_read_error(error, self.rest()).await,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
-use duramen_archive::{HistoryError, Store};
+use duramen_archive::{Expired, HistoryError, Store};
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
 use duramen_types::{Index, ShardId};
@@ -89,6 +89,21 @@ impl Context {
     /// The same for a history that may be partial. An object that a restore didn't download gives the error `rest`.
     pub(super) fn partial_read_error(&self, error: &HistoryError, rest: Option<&Error>) -> Error {
         rest.filter(|_| error.missing().is_some()).cloned().unwrap_or_else(|| self.read_error(error))
+    }
+
+    /// Like [`Self::partial_read_error`], but a segment that expiry has deleted during the read is no corruption.
+    pub(super) async fn past_read_error(&self, error: &HistoryError, rest: Option<&Error>) -> Error {
+        if rest.is_none()
+            && let Some(key) = error.missing()
+            && let Ok(Ok(true)) =
+                Box::pin(tokio::time::timeout(STORE_TIMEOUT, Expired::has(&self.store, &key))).await
+        {
+            return Error::new(
+                Code::NotCovered,
+                format!("the records in {key} have expired from the archive"),
+            );
+        }
+        self.partial_read_error(error, rest)
     }
 
     pub(super) fn store_timeout(&self) -> Error {

@@ -83,6 +83,9 @@ impl MaintenanceHost {
         let options = Options { delete: true, ..Options::default() };
         match maintain(&self.context.store, &options, Trigger::Node, &|_| {}).await {
             Ok(report) => {
+                for branch in &report.expiry.lapsing {
+                    tracing::info!(%branch, "a deleted branch or a copy has expired");
+                }
                 let merging = report.merging.unwrap_or_default();
                 tracing::info!(
                     expired = report.expiry.deleted.segments,
@@ -107,7 +110,12 @@ impl MaintenanceHost {
     pub(super) fn status(&self) -> Maintenance {
         let mut status = Maintenance::default();
         status.merging = self.horizon.is_known().then_some(false);
+        if let Some(expiry) = self.horizon.expiry() {
+            status.window_seconds = Some(expiry.window.as_secs());
+            status.horizon = Some(expiry.earliest.as_micros());
+        }
         let Some(merging) = self.horizon.merging() else { return status };
+        status.erases = merging.erases;
         status.merging = Some(true);
         status.hosted = merging.is_hosted;
         if let Some(run) = merging.last_run {

@@ -37,6 +37,8 @@ pub(super) struct Expiry {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MergingState {
     pub is_hosted: bool,
+    /// Whether every run erases deleted records.
+    pub erases: bool,
     /// The horizon's number, if erasure is on or an `erase` command has ever run.
     pub erasing: Option<u64>,
     /// When the last run began.
@@ -155,6 +157,7 @@ impl Horizon {
     fn record(&self, floor: &Floor, branch: &Branch) {
         *self.merging.lock() = floor.merging.as_ref().map(|merging| MergingState {
             is_hosted: merging.hosted,
+            erases: floor.erasure().continuous,
             erasing: (floor.erasure() != Default::default()).then_some(floor.number),
             written: floor.written,
             last_run: merging.last_run,

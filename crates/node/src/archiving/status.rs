@@ -88,9 +88,11 @@ impl ArchiveTask {
         self.horizon.expiry_error()
     }
 
-    /// The time until which `time` can be restored at least. `None` if nothing is known to expire.
+    /// The time until which `time` can be restored at least. `None` if nothing is known to expire, and `time` itself if it has expired.
     pub fn kept_until(&self, time: HybridTime) -> Option<HybridTime> {
-        self.horizon.expiry().map(|expiry| time.after(expiry.window))
+        self.horizon
+            .expiry()
+            .map(|expiry| if time < expiry.earliest { time } else { time.after(expiry.window) })
     }
 
     /// Sets the archive's metrics. It sends no request.

@@ -212,6 +212,9 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("freed_objects", "integer or null", "The number of expired and replaced objects that the run deleted."),
         ("freed_bytes", "integer or null", "Their total size."),
         ("error", "string or null", "Why a later run on this node failed, if one did."),
+        ("window_seconds", "integer or null", "The retention window. It is `null` if nothing expires."),
+        ("horizon", "integer or null", "The retention horizon of the node's branch. It is `null` if nothing expires."),
+        ("erases", "boolean", "Whether every run erases deleted records."),
     ]),
     ("Recovery", "The restorable range of the node's branch, and its last checks.", &[
         ("earliest", "integer or null", "The start of the history or the retention horizon, whichever is later. It is `null` until something is archived."),
