@@ -11,6 +11,7 @@ mod clock;
 pub mod cluster;
 mod count;
 mod driver;
+mod immutable_store;
 mod model;
 pub mod observe;
 mod player;
@@ -21,6 +22,8 @@ mod world;
 pub use clock::SimClock;
 pub use count::{Bill, CountingStore};
 pub use driver::driver;
+#[doc(hidden)]
+pub use immutable_store::ImmutableStore;
 pub use model::{Log, Past, Seen, Stream};
 pub use player::{Player, local_append, stream_ref};
 #[doc(hidden)]

@@ -7,6 +7,7 @@ mod hydrate_crash;
 mod lost_files;
 mod node_crash;
 mod point_in_time;
+mod procedures;
 mod producer_ids;
 mod recreated_topic;
 mod repair;

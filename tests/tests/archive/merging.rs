@@ -3,6 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod erasure;
+mod locked_objects;
+mod partial_replica;
 mod restore_targets;
 
 use std::collections::BTreeSet;
@@ -65,7 +67,7 @@ impl Maintainer {
         Ok(())
     }
 
-    fn run(&self) -> Result<MergeReport> {
+    pub fn run(&self) -> Result<MergeReport> {
         self.clock.advance(DAY * 2);
         self.runtime
             .block_on(maintain(&self.store, &self.options, Trigger::EnableMerging, &|_| {}))?

@@ -1,0 +1,189 @@
+//! Plays the manual's procedures for the archive word for word: as they are written, and from bad starts in which they must not report
+//! success. `docs/runbook.rs` runs the whole runbook in order.
+
+#![expect(clippy::disallowed_methods, reason = "a test's own files")]
+
+mod erasure;
+mod kept_points;
+mod lost_bucket;
+mod lost_disk;
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use duramen_tests::{NodeProcess, NodeSettings, Tool, free_addresses, programs, text, workspace};
+use duramen_types::{Clock as _, SystemClock};
+
+/// The time in the pages' examples.
+const DOCUMENTED_TIME: &str = "2027-01-04T12:00:00Z";
+
+/// The blocks in one language of a section of a page in `docs/operations`, including those within lists.
+fn blocks(page: &str, heading: &str, language: &str) -> Result<Vec<String>> {
+    let content = text(&format!("docs/operations/{page}"));
+    let (_, rest) = content
+        .split_once(&format!("\n## {heading}\n"))
+        .with_context(|| format!("{page} has no section {heading:?}"))?;
+    let section = rest.split_once("\n## ").map_or(rest, |(section, _)| section);
+    let fenced = section.split("```").skip(1).step_by(2);
+    let blocks = Vec::from_iter(
+        fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).map(str::to_owned),
+    );
+    ensure!(!blocks.is_empty(), "{heading:?} of {page} has no commands");
+    Ok(blocks)
+}
+
+fn commands(page: &str, heading: &str) -> Result<String> {
+    Ok(blocks(page, heading, "sh")?.concat())
+}
+
+fn now() -> String {
+    duramen_client::when::format(SystemClock::new().now())
+}
+
+/// A machine with the package's files under a test directory. Its node has one data shard, and archives to the directory `archive`.
+struct Machine {
+    root: tempfile::TempDir,
+    clients: String,
+    admin: String,
+    /// The replacement of [`DOCUMENTED_TIME`].
+    time: String,
+}
+
+/// The result of a script, which stops at the first command that fails.
+#[derive(Debug)]
+struct Outcome {
+    code: i32,
+    /// Standard output and standard error.
+    output: String,
+    last_command: String,
+}
+
+impl Machine {
+    /// Starts the node. `settings` are lines of `duramen.env`.
+    fn start(settings: &str) -> Result<Self> {
+        let machine = Self::install()?;
+        machine.configure(&format!("DURAMEN_ARCHIVE={}\n{settings}", machine.archive()))?;
+        machine.run("systemctl start duramen")?;
+        Ok(machine)
+    }
+
+    fn install() -> Result<Self> {
+        let [clients, admin] = free_addresses()?.map(|address| address.to_string());
+        let machine = Self { root: tempfile::tempdir()?, clients, admin, time: DOCUMENTED_TIME.to_owned() };
+        for directory in ["bin", "etc/duramen", "var/lib"] {
+            std::fs::create_dir_all(machine.path(directory))?;
+        }
+        std::fs::copy(workspace().join("tests/tests/docs/runbook/systemctl"), machine.path("bin/systemctl"))?;
+        let config = format!(
+            "[node]\ndata = {:?}\n[cluster]\nshards = 1\n[listen]\nclients = {:?}\nadmin = {:?}\n[archive]\nsnapshot_schedule = \"0 0 0 29 2 *\"\n",
+            machine.path("var/lib/duramen").display().to_string(),
+            machine.clients,
+            machine.admin
+        );
+        std::fs::write(machine.path("etc/duramen/duramen.toml"), config)?;
+        machine.configure("")?;
+        Ok(machine)
+    }
+
+    fn configure(&self, settings: &str) -> Result<()> {
+        Ok(std::fs::write(self.path("etc/duramen/duramen.env"), format!("{settings}\n"))?)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn archive(&self) -> String {
+        format!("file://{}", self.path("archive").display())
+    }
+
+    /// Runs commands in a shell that has loaded `duramen.env`, with this machine's paths in place of the documented ones.
+    fn try_run(&self, commands: &str) -> Result<Outcome> {
+        let script = format!("set -a; . /etc/duramen/duramen.env; set +a\n{commands}")
+            .replace("/var/lib/duramen", &self.path("var/lib/duramen").display().to_string())
+            .replace("/etc/duramen", &self.path("etc/duramen").display().to_string())
+            .replace("s3://bucket/prefix", &self.archive())
+            .replace(DOCUMENTED_TIME, &self.time)
+            // This user only exists if the package is installed.
+            .replace("chown -R duramen: ", "chown -R \"$(id -un):\" ");
+        let script =
+            format!("set -eu -o pipefail\ntrap 'echo \"$BASH_COMMAND\" > last-command' EXIT\n{script}");
+        let built = programs()?.duramen.parent().context("a program is in a directory")?.to_owned();
+        let inherited = std::env::var_os("PATH").unwrap_or_default();
+        let path = [self.path("bin"), built].into_iter().chain(std::env::split_paths(&inherited));
+        let mut bash = Command::new("bash");
+        for (name, _) in std::env::vars_os() {
+            if name.to_str().is_some_and(|name| name.starts_with("DURAMEN_") || name.starts_with("AWS_")) {
+                bash.env_remove(name);
+            }
+        }
+        // A node that the script starts would keep a pipe open.
+        let file = std::fs::File::create(self.path("output"))?;
+        let status = bash
+            .args(["-c", &script])
+            .envs(duramen_tests::test_key_variables())
+            .current_dir(self.root.path())
+            .env("PATH", std::env::join_paths(path)?)
+            .env("RUNBOOK_ROOT", self.root.path())
+            .env("XDG_CONFIG_HOME", "/dev/null")
+            .env("DURAMEN_ENDPOINT", format!("http://{}", self.clients))
+            .env("DURAMEN_ADMIN", format!("http://{}", self.admin))
+            .stdin(Stdio::null())
+            .stdout(file.try_clone()?)
+            .stderr(file)
+            .status()?;
+        Ok(Outcome {
+            code: status.code().unwrap_or(-1),
+            output: std::fs::read_to_string(self.path("output"))?,
+            last_command: std::fs::read_to_string(self.path("last-command"))?,
+        })
+    }
+
+    fn run(&self, commands: &str) -> Result<String> {
+        let outcome = self.try_run(commands)?;
+        let journal = std::fs::read_to_string(self.path("journal")).unwrap_or_default();
+        ensure!(outcome.code == 0, "{outcome:?}\n---- the node's log ----\n{journal}");
+        Ok(outcome.output)
+    }
+
+    /// Checks that the commands stop with this exit code, at the one that contains `command`. Returns their output.
+    fn fail(&self, commands: &str, command: &str, code: i32) -> Result<String> {
+        let outcome = self.try_run(commands)?;
+        ensure!(outcome.code == code && outcome.last_command.contains(command), "{outcome:?}");
+        Ok(outcome.output)
+    }
+
+    /// Archives ten more records of `orders`.
+    fn append(&self) -> Result<()> {
+        self.run("seq 10 | duramenctl append orders --ack archived; duramenctl archive flush").map(drop)
+    }
+
+    /// The number of lines that a command prints to standard output.
+    fn count(&self, command: &str) -> Result<usize> {
+        Ok(self.run(&format!("{command} 2> errors | wc -l"))?.trim().parse()?)
+    }
+
+    /// Starts another node with an empty directory on a branch of the archive.
+    fn node_on(&self, branch: &str) -> NodeSettings {
+        NodeSettings::in_directory(&self.path(&format!("node-on-{branch}")))
+            .archive_in_directory(&self.path("archive"))
+            .set("archive.branch", branch)
+    }
+
+    /// Forks the branch `staging`, and returns its node, which has written last.
+    fn start_staging(&self) -> Result<NodeProcess> {
+        self.run("duramen-restore branch staging --latest")?;
+        let staging = self.node_on("staging").start()?;
+        Tool::ctl(&staging)?.line("append tests --ack archived").input("1\n").succeed()?;
+        Tool::ctl(&staging)?.line("archive flush").succeed()?;
+        Ok(staging)
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        let pid = std::fs::read_to_string(self.path("duramen.pid")).unwrap_or_default();
+        let _ = Command::new("kill").args(["-9", pid.trim()]).stderr(Stdio::null()).status();
+    }
+}

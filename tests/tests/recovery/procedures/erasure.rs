@@ -1,0 +1,140 @@
+//! The commands of the page on erasure, and the confirmations that they ask for.
+
+use anyhow::{Result, ensure};
+use duramen_tests::Deadline;
+use serde_json::Value;
+
+use super::{Machine, commands, now};
+use crate::archive::merging::Maintainer;
+
+const PAGE: &str = "erasure.md";
+const FIND_VALUE: &str = "grep -rl PLANTED archive /var/lib/duramen";
+
+/// The commands of a section, with a yes to their confirmation.
+fn confirmed(heading: &str) -> Result<String> {
+    Ok(format!("{} --yes", commands(PAGE, heading)?.trim_end()))
+}
+
+/// A machine with erasure, whose stream `customers` has an archived value.
+fn set_up() -> Result<Machine> {
+    let machine = Machine::start("DURAMEN_LOCAL_RETENTION__AGE=1s\nDURAMEN_ARCHIVE__SEGMENT_AGE=1s")?;
+    machine.run("duramenctl stream create customers --compression none")?;
+    machine.run("echo PLANTED | duramenctl append customers; duramenctl archive flush")?;
+    machine.fail(&commands(PAGE, "Set it up")?, "expire", 2)?;
+    machine.run(&confirmed("Set it up")?)?;
+    Ok(machine)
+}
+
+fn delete_and_erase(machine: &mut Machine) -> Result<()> {
+    machine.run("duramenctl stream delete customers")?;
+    machine.time = now();
+    machine.run(&confirmed("Erase sooner")?).map(drop)
+}
+
+fn run_next_day(machine: &Machine) -> Result<()> {
+    let key = duramen_tests::test_key_variables().into_iter().next().map(|(_, key)| key);
+    Maintainer::of_directory(&machine.path("archive"), key)?.run().map(drop)
+}
+
+/// The causes that the page's first check reports, with further options.
+fn causes(machine: &Machine, options: &str) -> Result<Vec<String>> {
+    let check = commands(PAGE, "Check it")?.lines().next().unwrap_or_default().to_owned();
+    let output = machine.fail(&format!("{check} {options} --json 2> errors"), "--check", 1)?;
+    let report: Value = serde_json::from_str(&output)?;
+    let findings = report["findings"].as_array().into_iter().flatten();
+    Ok(findings.filter_map(|finding| finding["cause"].as_str()).map(str::to_owned).collect())
+}
+
+#[test]
+fn checks_pass_only_once_the_value_is_gone() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let mut machine = set_up()?;
+    machine.time = now();
+    machine.run("duramenctl archive flush")?;
+    ensure!(causes(&machine, "")? == ["not_deleted"]);
+    delete_and_erase(&mut machine)?;
+    ensure!(causes(&machine, "")? == ["awaiting_deletion"]);
+
+    run_next_day(&machine)?;
+    Deadline::after_secs(120).wait(|| machine.run(&commands(PAGE, "Check it")?))?;
+    machine.fail(FIND_VALUE, "grep", 1)?;
+    let status = machine.run("duramenctl archive snapshot > /dev/null; duramenctl archive status --json")?;
+    let status = &serde_json::from_str::<Value>(&status)?["maintenance"];
+    ensure!(
+        status["erases"] == true && status["window_seconds"] == 30 * 86_400 && status["horizon"].is_u64()
+    );
+    Ok(())
+}
+
+#[test]
+fn check_never_guesses_between_two_live_branches() -> Result<()> {
+    let mut machine = set_up()?;
+    let staging = machine.start_staging()?;
+    delete_and_erase(&mut machine)?;
+    run_next_day(&machine)?;
+    ensure!(staging.append("tests", "ack=archived", "2")?.0 == 200);
+    duramen_tests::Tool::ctl(&staging)?.line("archive flush").succeed()?;
+
+    machine.run(FIND_VALUE)?;
+    let output = machine.fail(&commands(PAGE, "Check it")?, "--check", 2)?;
+    ensure!(output.contains("--branch main or --branch staging"), "{output}");
+    ensure!(causes(&machine, "--branch main")?.contains(&"branch".to_owned()));
+    ensure!(causes(&machine, "--branch staging")?.contains(&"not_deleted".to_owned()));
+    Ok(())
+}
+
+#[test]
+fn check_fails_after_a_recovery_has_undone_the_deletion() -> Result<()> {
+    let mut machine = set_up()?;
+    machine.run("duramenctl restore-point create earlier; duramenctl stream delete customers")?;
+    machine.time = now();
+    machine.run(
+        "systemctl stop duramen; rm -r /var/lib/duramen
+         duramen-restore hydrate --to /var/lib/duramen --target-name earlier
+         systemctl start duramen",
+    )?;
+    machine.append()?;
+    machine.run("duramen-restore branch delete main --confirm main")?;
+    let found = causes(&machine, "")?;
+    ensure!(found.contains(&"undone".to_owned()) && found.contains(&"not_deleted".to_owned()), "{found:?}");
+    Ok(())
+}
+
+#[test]
+fn confirmation_names_what_other_streams_lose() -> Result<()> {
+    let mut machine = set_up()?;
+    machine.run(
+        r#"duramenctl stream create accounts --compact --setting max.compaction.lag.ms=1
+           duramenctl cursor commit accounts billing 0
+           for key in ada ada eve; do
+             echo "{\"key\":\"$key\",\"value\":\"open\",\"timestamp\":1}" | duramenctl append accounts --import
+           done
+           duramenctl cursor commit accounts audit 3
+           duramenctl restore-point create quarter
+           duramenctl stream delete customers"#,
+    )?;
+    Deadline::after_secs(60).wait(|| {
+        ensure!(machine.count("duramenctl read accounts --compacted --json")? == 2);
+        Ok(())
+    })?;
+    machine.time = now();
+    let question = machine.fail(&commands(PAGE, "Erase sooner")?, "erase", 2)?;
+    for name in ["billing of default/accounts", "quarter", "default/customers"] {
+        ensure!(question.contains(name), "{name} is not in {question}");
+    }
+    ensure!(!question.contains("audit of"), "{question}");
+    Ok(())
+}
+
+#[test]
+fn changing_the_window_of_a_hosted_archive_is_confirmed() -> Result<()> {
+    let machine = set_up()?;
+    let output = machine.fail("duramen-archiver expire --window 60d --delete", "expire", 2)?;
+    ensure!(output.contains("--hosted"), "{output}");
+    machine.run("duramen-archiver expire --window 60d --hosted --delete")?;
+    let output = machine.fail("duramen-archiver expire --window 7d --hosted --delete", "expire", 2)?;
+    ensure!(output.contains("--floor"), "{output}");
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! "Keep a restore point".
+
+use anyhow::{Result, bail, ensure};
+use duramen_types::{Clock as _, SystemClock};
+
+use super::{Machine, blocks};
+use crate::archive::expiry::expire_through;
+
+/// The commands that keep the point, and those that read it.
+fn procedure() -> Result<[String; 2]> {
+    let Ok(both) = blocks("retention.md", "Keep a restore point", "sh")?.try_into() else {
+        bail!("other blocks")
+    };
+    Ok(both)
+}
+
+#[test]
+fn kept_point_rejects_nodes_and_outlives_the_window() -> Result<()> {
+    let [keep, inspect] = procedure()?;
+    let machine = Machine::start("")?;
+    machine.append()?;
+    machine.append()?;
+    machine.run(&keep)?;
+    let (status, output) = machine.node_on("year-end").start_expecting_failure()?;
+    ensure!(!status.success() && output.contains("hydrate --copy"), "{output}");
+
+    machine.run("duramenctl stream delete orders")?;
+    for _ in 0..3 {
+        machine.run("echo 1 | duramenctl append other --ack archived; duramenctl archive snapshot")?;
+    }
+    machine.run("duramenctl archive flush")?;
+    expire_through(&machine.archive(), SystemClock::new().now())?;
+    machine.fail("duramen-restore plan --branch main --target-name year-end", "plan", 4)?;
+    let points =
+        machine.run("duramenctl archive snapshot > /dev/null; duramenctl restore-point list --json")?;
+    ensure!(points.contains("\"expired\":true"), "{points}");
+
+    let output = machine.run(&inspect)?;
+    ensure!(output.lines().filter(|line| line.contains("\"offset\"")).count() == 20, "{output}");
+    machine.fail("duramen-restore branch delete year-end", "delete", 2).map(drop)
+}
+
+#[test]
+fn point_is_not_kept_on_a_guessed_or_used_branch() -> Result<()> {
+    let [keep, _] = procedure()?;
+    let machine = Machine::start("")?;
+    machine.append()?;
+    let position = "--branch main --target-name first";
+    machine.run("duramenctl restore-point create first; duramenctl archive flush")?;
+    machine.run(&format!("duramen-restore branch used {position}"))?;
+    drop(machine.node_on("used").start()?);
+    ensure!(machine.try_run(&format!("duramen-restore branch used {position} --keep"))?.code != 0);
+
+    let _staging = machine.start_staging()?;
+    machine.fail(&keep, "--keep", 2).map(drop)
+}

@@ -1,0 +1,153 @@
+//! "Recover a lost bucket".
+
+use anyhow::{Result, ensure};
+use duramen_tests::{Deadline, Tool, copy_directory};
+use duramen_types::{Clock as _, SystemClock};
+
+use super::{Machine, commands};
+use crate::archive::expiry::expire_through;
+use crate::cluster::Cluster;
+
+/// A node that archives only on request, so that it writes nothing while a test replaces its objects.
+const ON_REQUEST: &str = "DURAMEN_ARCHIVE__SEGMENT_AGE=1h";
+const REPLICATE: &str = "cp -a archive replica";
+const COPY_BACK: &str = "find archive -type f -delete; cp -a replica/. archive";
+const EXPORT: &str = "duramen-restore export orders --latest";
+
+fn procedure() -> Result<String> {
+    commands("disaster-recovery.md", "Recover a lost bucket")
+}
+
+#[test]
+fn complete_replica_needs_no_upload() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run(&format!("{REPLICATE}; {COPY_BACK}"))?;
+    machine.run(&procedure()?)?;
+    ensure!(machine.count(EXPORT)? == 10);
+    machine.run("diff -r archive/main/shard-0001 replica/main/shard-0001").map(drop)
+}
+
+#[test]
+fn node_uploads_what_a_lagging_replica_lacks() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run(REPLICATE)?;
+    machine.append()?;
+    machine.append()?;
+    machine.run(COPY_BACK)?;
+    machine.run(&procedure()?)?;
+    ensure!(machine.count(EXPORT)? == 30);
+    machine.append()?;
+    machine.run("duramen-restore verify --full")?;
+    ensure!(machine.count(EXPORT)? == 40);
+    Ok(())
+}
+
+#[test]
+fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
+    let machine = Machine::start(
+        "DURAMEN_ARCHIVE__SEGMENT_AGE=1s\nDURAMEN_LOCAL_RETENTION__BYTES=0B\nDURAMEN_WAL__SEGMENT_SIZE=1MiB\n\
+         DURAMEN_LOG__RECORD_LIMIT=64KiB\nDURAMEN_LOG__BATCH_LIMIT=128KiB",
+    )?;
+    machine.append()?;
+    machine.run(REPLICATE)?;
+    let first = machine.run("ls /var/lib/duramen/wal | sed -n 1p")?;
+    machine.run(
+        "head -c 2000000 /dev/urandom | base64 -w 50000 | duramenctl append bulk --batch-records 1; duramenctl archive flush",
+    )?;
+    Deadline::after_secs(60)
+        .wait(|| machine.run(&format!("test ! -e /var/lib/duramen/wal/{}", first.trim())))?;
+    machine.run("mv archive complete; cp -a replica copied; mv copied archive")?;
+
+    let output = machine.fail(&procedure()?, "archive flush", 1)?;
+    ensure!(output.contains("Bucket lost"), "{output}");
+    ensure!(machine.try_run("duramenctl health")?.code != 0);
+
+    machine.run("cp -a complete/. archive")?;
+    machine.run(&procedure()?).map(drop)
+}
+
+#[test]
+fn verification_fails_if_the_replica_lacks_a_segment() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run(&format!("{REPLICATE}; rm replica/main/shard-0001/segments/*; {COPY_BACK}"))?;
+    machine.fail(&procedure()?, "verify", 3).map(drop)
+}
+
+#[test]
+fn marker_that_returns_does_not_delete_an_undeleted_branch() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run("duramen-restore branch year-end --latest; duramen-restore branch delete year-end")?;
+    machine.run(&format!("{REPLICATE}; duramen-restore branch undelete year-end"))?;
+    machine.run("cp -a archive/. replica; duramenctl stream delete orders; duramenctl archive flush")?;
+    machine.run("cp -a replica/year-end archive; test -e archive/year-end/deleted.json")?;
+    machine.run(&procedure()?)?;
+    expire_through(&machine.archive(), SystemClock::new().now())?;
+    ensure!(machine.count(&format!("{EXPORT} --branch year-end"))? == 10);
+
+    let deleted = || -> Result<bool> {
+        let list: serde_json::Value =
+            serde_json::from_str(&machine.run("duramen-restore list --json 2> errors")?)?;
+        Ok(list["deleted"][0]["branch"] == "year-end")
+    };
+    ensure!(!deleted()?);
+    machine.run("duramen-restore branch delete year-end")?;
+    ensure!(deleted()?, "a new deletion counts");
+    Ok(())
+}
+
+#[test]
+fn fence_that_returns_fails_the_procedure_until_the_next_abort() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run("duramen-archiver copy --to ./other --finish; cp -a archive replica; rm -r other")?;
+    let abort = "duramen-archiver copy --to ./other --abort --destination-lost";
+    machine.run(abort)?;
+    machine.run("cp replica/moved.json archive")?;
+    let outcome = machine.try_run(&procedure()?)?;
+    ensure!(outcome.code != 0 && outcome.output.contains("--abort --destination-lost"), "{outcome:?}");
+    machine.run(abort)?;
+    machine.run(&procedure()?).map(drop)
+}
+
+#[test]
+fn cluster_uploads_again_and_its_followers_continue() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::with(|settings| settings.set("archive.segment_age", "1h"))?;
+    let directory = cluster.nodes[0].data().with_file_name("archive");
+    let replica = directory.with_file_name("replica");
+    let restore = Tool::restore(&directory.display().to_string())?;
+    let append = |cluster: &Cluster, at: usize| {
+        Tool::ctl(&cluster.nodes[at])?.line("append orders").input("a\nb\n").succeed()?;
+        Tool::ctl(&cluster.nodes[at])?.line("archive flush").succeed()
+    };
+    append(&cluster, 0)?;
+    copy_directory(&directory, &replica)?;
+    let before = super::now();
+    for _ in 0..3 {
+        append(&cluster, 0)?;
+    }
+    // Reading the past makes every node load the manifests that will be lost.
+    for node in &cluster.nodes {
+        Tool::ctl(node)?.line("read orders --as-of").args([&before]).succeed()?;
+    }
+    std::fs::remove_dir_all(&directory)?;
+    std::fs::rename(&replica, &directory)?;
+
+    let leader = cluster.leader()?;
+    let follower = (leader + 1) % 3;
+    Tool::ctl(&cluster.nodes[follower])?.line("archive flush").succeed()?;
+    restore.clone().line("verify --full").succeed()?;
+    ensure!(restore.clone().line("export orders --latest").succeed()?.lines().count() == 8);
+
+    cluster.nodes[leader].terminate()?;
+    append(&cluster, follower)?;
+    restore.clone().line("verify --full").succeed()?;
+    ensure!(restore.line("export orders --latest").succeed()?.lines().count() == 10);
+    Ok(())
+}
