@@ -179,7 +179,7 @@ pub async fn check_erasure(
     for stream in names(&Vec::from_iter(existing)) {
         report.add(ErasureCause::NotDeleted { stream }, None);
     }
-    if let Some(restored) = summary.view.line().find(|member| skips(&inventory, member, before)) {
+    if let Some(restored) = summary.view.line().find(|member| skips(member, before)) {
         report.add(ErasureCause::Undone { branch: restored.name.clone(), restored: restored.created }, None);
     }
     if summary.latest < before {
@@ -217,12 +217,9 @@ fn names(topics: &[(TenantName, StreamName)]) -> Vec<String> {
     topics.iter().map(|(tenant, name)| format!("{tenant}/{name}")).collect()
 }
 
-/// Whether the branch `member` was restored after `time` to an earlier point, which its parent had passed. The deletions
-/// that the parent has made in between are then undone.
-fn skips(inventory: &Inventory, member: &Branch, time: HybridTime) -> bool {
-    let Some(parent) = member.ancestry.last() else { return false };
-    let has_continued = inventory.branches.get(&parent.branch).is_none_or(|old| old.written > parent.time);
-    parent.time < time && member.created > time && has_continued
+/// Whether `branch` was restored after `time` to an earlier point, which has undone any deletions in between.
+fn skips(branch: &Branch, time: HybridTime) -> bool {
+    branch.cut.as_ref().is_some_and(|cut| cut.time < time) && branch.created > time
 }
 
 /// The branch that was writing this branch's history at `time`.

@@ -170,7 +170,11 @@ impl fmt::Display for ErasureCause {
             ),
             Self::StrayFile => f.write_str("unknown files or interrupted uploads may hold any records; delete them"),
             Self::RetentionWindow => f.write_str("the retention window still covers deleted records; wait, or run `duramen-archiver erase --before TIME`"),
-            Self::Branch { branch } => write!(f, "branch {branch} keeps older records; if nobody needs that branch any more, run `duramen-restore branch delete {branch}`, and erase before a later time"),
+            Self::Branch { branch } => write!(
+                f,
+                "branch {branch} keeps older records; if nobody needs that branch any more, run `duramen-restore branch delete \
+                 {branch}`, and erase before a later time"
+            ),
             Self::Hold { hold } => write!(f, "hold {hold} keeps deleted records; see `duramen-restore hold list`"),
             Self::NotThinned => f.write_str("deleted records have expired, but share segments with others; run `duramen-archiver erase`"),
             Self::AwaitingDeletion => f.write_str("replaced or expired segments await their deletion; the first run a day after an `erase` deletes them"),
