@@ -183,7 +183,8 @@ async fn confirm(
     ask(&warnings.join(". "), &report)
 }
 
-/// Whether the run changes a setting of a hosted archive, and lacks `--hosted`. A scheduled job repeats the settings, and means to take over.
+/// Whether the run changes a setting of a hosted archive, and lacks `--hosted`. A scheduled job repeats the settings, and means to take
+/// over.
 fn ends_hosting_by_accident(
     last: &Floor,
     options: &Options<'_>,

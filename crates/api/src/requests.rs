@@ -208,6 +208,7 @@ pub struct TenantInfo {
 pub struct RestorePointInfo {
     pub name: duramen_types::RestorePointName,
     pub time: HybridTime,
-    /// The point can be restored at least until this time, which equals `time` if it has expired. `None` if the archive is not known to expire.
+    /// The point can be restored at least until this time, which equals `time` if it has expired. `None` if the archive is not known to
+    /// expire.
     pub kept_until: Option<HybridTime>,
 }

@@ -127,7 +127,8 @@ impl DeletionMarker {
         store.create_document(&key, self.encode()).await
     }
 
-    /// Cancels and removes the marker. The caller must have made sure that expiry has deleted none of the branch's data, and is not about to.
+    /// Cancels and removes the marker. The caller must have made sure that expiry has deleted none of the branch's data, and is not about
+    /// to.
     pub async fn remove(&self, store: &Store) -> Result<()> {
         crate::check_not_moved(store).await?;
         // Older releases know only the marker, and a node's credentials can't delete it. So it is removed first, and the branch

@@ -32,7 +32,8 @@ pub(crate) struct RestorePointJson {
     name: String,
     /// The hybrid time of the restore point, in microseconds since 1970.
     time: u64,
-    /// The restore point stays restorable at least until this time, which equals `time` if it has expired. Absent if the node knows of no archive expiry.
+    /// The restore point stays restorable at least until this time, which equals `time` if it has expired. Absent if the node knows of no
+    /// archive expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     kept_until: Option<u64>,
 }
