@@ -76,7 +76,8 @@ impl Machine {
         }
         std::fs::copy(workspace().join("tests/tests/docs/runbook/systemctl"), machine.path("bin/systemctl"))?;
         let config = format!(
-            "[node]\ndata = {:?}\n[cluster]\nshards = 1\n[listen]\nclients = {:?}\nadmin = {:?}\n[archive]\nsnapshot_schedule = \"0 0 0 29 2 *\"\n",
+            "[node]\ndata = {:?}\n[cluster]\nshards = 1\n[listen]\nclients = {:?}\nadmin = {:?}\n\
+             [archive]\nsnapshot_schedule = \"0 0 0 29 2 *\"\n",
             machine.path("var/lib/duramen").display().to_string(),
             machine.clients,
             machine.admin
@@ -126,6 +127,7 @@ impl Machine {
             .current_dir(self.root.path())
             .env("PATH", std::env::join_paths(path)?)
             .env("RUNBOOK_ROOT", self.root.path())
+            .env("AWS_EC2_METADATA_DISABLED", "true")
             .env("XDG_CONFIG_HOME", "/dev/null")
             .env("DURAMEN_ENDPOINT", format!("http://{}", self.clients))
             .env("DURAMEN_ADMIN", format!("http://{}", self.admin))

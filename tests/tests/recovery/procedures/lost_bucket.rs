@@ -1,7 +1,7 @@
-//! "Recover a lost bucket".
+//! "Recover a lost bucket" and "Start a node without its archive".
 
 use anyhow::{Result, ensure};
-use duramen_tests::{Deadline, Tool, copy_directory};
+use duramen_tests::{Deadline, Tool, copy_directory, free_addresses};
 use duramen_types::{Clock as _, SystemClock};
 
 use super::{Machine, commands};
@@ -44,8 +44,8 @@ fn node_uploads_what_a_lagging_replica_lacks() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
+/// A node that has purged the records of `orders` from its WAL, with a replica from before that.
+fn with_purged_records() -> Result<Machine> {
     let machine = Machine::start(
         "DURAMEN_ARCHIVE__SEGMENT_AGE=1s\nDURAMEN_LOCAL_RETENTION__BYTES=0B\nDURAMEN_WAL__SEGMENT_SIZE=1MiB\n\
          DURAMEN_LOG__RECORD_LIMIT=64KiB\nDURAMEN_LOG__BATCH_LIMIT=128KiB",
@@ -58,6 +58,12 @@ fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
     )?;
     Deadline::after_secs(60)
         .wait(|| machine.run(&format!("test ! -e /var/lib/duramen/wal/{}", first.trim())))?;
+    Ok(machine)
+}
+
+#[test]
+fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
+    let machine = with_purged_records()?;
     machine.run("mv archive complete; cp -a replica copied; mv copied archive")?;
 
     let output = machine.fail(&procedure()?, "archive flush", 1)?;
@@ -66,6 +72,19 @@ fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
 
     machine.run("cp -a complete/. archive")?;
     machine.run(&procedure()?).map(drop)
+}
+
+#[test]
+fn export_without_the_archive_fails_at_purged_records() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let machine = with_purged_records()?;
+    machine.run("systemctl stop duramen; rm -r archive")?;
+    let [unused] = free_addresses()?;
+    let start = commands("disaster-recovery.md", "Start a node without its archive")?
+        .replace("127.0.0.1:9&", &format!("{unused}&anonymous=true&"));
+    machine.fail(&start, "read orders", 1).map(drop)
 }
 
 #[test]
