@@ -58,7 +58,7 @@ async fn default_branch(store: &Store) -> anyhow::Result<Option<BranchName>> {
         None if Branch::list(store).await?.contains(&BranchName::default()) => BranchName::default(),
         None => return Ok(None),
     };
-    let meant = duramen_restore::meant(store, &from).await?;
+    let meant = duramen_restore_core::meant(store, &from).await?;
     if meant.open.is_empty() {
         return Ok(Some(meant.branch));
     }
