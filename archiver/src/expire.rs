@@ -148,7 +148,12 @@ async fn confirm(
         _ if !options.lost.is_empty() => {
             Some("Runs will no longer miss the lost objects, and will delete the segments that only a lost branch needed".to_owned())
         }
-        _ if enables_merging || ends_hosting => None,
+        _ if enables_merging || (ends_hosting && stdin().is_terminal()) => None,
+        // Scripts for release 0.4.0 do this without --yes.
+        _ if ends_hosting => {
+            eprintln!("warning: this run ends the hosted runs; repeat it with --hosted to keep them");
+            return Ok(());
+        }
         _ => return Ok(()),
     };
     let report =

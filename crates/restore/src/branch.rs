@@ -2,7 +2,7 @@
 
 use duramen_archive::{Branch, BranchView, Cut, DeletionMarker, Store};
 use duramen_failpoint::Point;
-use duramen_types::BranchName;
+use duramen_types::{BranchName, FeatureLevel};
 use futures::future::BoxFuture;
 use serde::Serialize;
 
@@ -74,7 +74,7 @@ pub async fn branch_and_parent(
         let floor = expiry::check_plan(store, view.branch(), &plan).await?;
         let note = expiry::join_notes(
             expiry::note_on_copy(floor.as_ref(), &branch),
-            note_on_rollback(&view, target).await?,
+            note_on_rollback(&view, &plan).await?,
         );
         Ok::<_, Error>((BranchReport { branch: branch.name, plan, created, note }, view))
     };
@@ -95,11 +95,16 @@ async fn plan_start(view: &BranchView, target: &Target) -> Result<Plan> {
 }
 
 /// Warns an operator who is about to stop the cluster for a rollback that merging has ruled out.
-async fn note_on_rollback(view: &BranchView, target: &Target) -> Result<Option<String>> {
-    let is_rollback = matches!(target, Target::Name(name) if name.as_str() == "before-level-3");
-    let is_merged = view.horizon().await?.is_some_and(|floor| floor.merging.is_some());
+async fn note_on_rollback(view: &BranchView, plan: &Plan) -> Result<Option<String>> {
+    let is_rollback =
+        matches!(&plan.target, Target::Name(name) if name.as_str().starts_with("before-level-"));
+    let Some(meta) = plan.shards.first() else { return Ok(None) };
+    if !is_rollback || view.horizon().await?.is_none_or(|floor| floor.merging.is_none()) {
+        return Ok(None);
+    }
+    let state = plan::history(view).state_at(&view.shard(meta.shard).await?, meta.cut.end).await?;
     let note = "this archive is merged, so release 0.3.0 can't start on the branch once the first merge is a week old";
-    Ok((is_rollback && is_merged).then(|| note.to_owned()))
+    Ok((state.level() < FeatureLevel::MERGING).then(|| note.to_owned()))
 }
 
 /// Writes the branch for `plan` unless the same branch already exists. Returns the branch and whether this call wrote it.

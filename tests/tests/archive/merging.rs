@@ -274,7 +274,8 @@ fn branch_below_level_3_stops_merging_until_it_is_deleted() -> Result<()> {
     ctl(&node, "archive flush")?;
     let maintainer = site.maintainer()?;
     maintainer.run()?;
-    site.restore("branch copy-back --target-name before-level-4")?.succeed()?;
+    let created = site.restore("branch copy-back --target-name before-level-4 --json")?.succeed()?;
+    ensure!(created.contains("release 0.3.0"), "{created}");
     let mut old = site.settings("old").set("archive.branch", "copy-back").start()?;
     write(&old, 1, 10)?;
     old.terminate()?;

@@ -129,10 +129,10 @@ fn confirmation_names_what_other_streams_lose() -> Result<()> {
 }
 
 #[test]
-fn changing_the_window_of_a_hosted_archive_is_confirmed() -> Result<()> {
+fn changing_the_window_of_a_hosted_archive_names_its_effects() -> Result<()> {
     let machine = set_up()?;
-    let output = machine.fail("duramen-archiver expire --window 60d --delete", "expire", 2)?;
-    ensure!(output.contains("--hosted"), "{output}");
+    let output = machine.run("duramen-archiver expire --window 60d --delete")?;
+    ensure!(output.contains("warning: this run ends the hosted runs"), "{output}");
     machine.run("duramen-archiver expire --window 60d --hosted --delete")?;
     let output = machine.fail("duramen-archiver expire --window 7d --hosted --delete", "expire", 2)?;
     ensure!(output.contains("--floor"), "{output}");
