@@ -211,6 +211,11 @@ impl Cluster {
         }
     }
 
+    /// Fails if this node knows that it was removed from its cluster.
+    pub(crate) fn check_not_removed(&self) -> Result<()> {
+        self.member.as_ref().map_or(Ok(()), |member| member.self_check.check_not_removed())
+    }
+
     /// Why this node should lead no shard, and what to do about it.
     pub(crate) fn ineligibility(&self) -> Option<String> {
         self.member.as_ref()?.self_check.ineligibility()

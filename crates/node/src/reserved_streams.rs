@@ -88,6 +88,10 @@ fn tail_in(state: &StateRef, stream: &StreamRef) -> Option<Tail> {
 }
 
 impl ReservedLog for ReservedStreams {
+    fn check_not_removed(&self) -> Result<()> {
+        self.cluster.check_not_removed()
+    }
+
     fn applied_tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
         Box::pin(async move { Ok(tail_in(&self.cluster.states().applied_of(stream).await?, stream)) })
     }

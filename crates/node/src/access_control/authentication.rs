@@ -85,9 +85,15 @@ impl Access {
         let is_required = self.store.mode == Tokens::Require && caller.entrance != Entrance::Probe;
         let mut found = self.identify(caller, presented);
         let needs_mapping = presented.selects_tenant && presented.certificate.is_some();
-        if (is_required || needs_mapping) && self.may_be_outdated(&found) {
-            self.refresh_table().await?;
-            found = self.identify(caller, presented);
+        if is_required || needs_mapping {
+            // Nobody tells a removed node of revocations.
+            if found.as_ref().is_ok_and(|token| self.store.known.read().own.as_ref() != Some(token)) {
+                self.log.check_not_removed()?;
+            }
+            if self.may_be_outdated(&found) {
+                self.refresh_table().await?;
+                found = self.identify(caller, presented);
+            }
         }
         if let Ok(token) | Err(Invalid::Expired(token)) = &found {
             self.quotas.note_use(token);

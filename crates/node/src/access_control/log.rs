@@ -16,6 +16,9 @@ use crate::errors::corrupt;
 
 /// Implemented by the node's shards, and by a list in unit tests.
 pub(crate) trait ReservedLog: Debug + Send + Sync {
+    /// Fails if this node knows that it was removed from its cluster, so that it learns of no further change.
+    fn check_not_removed(&self) -> Result<()>;
+
     /// The tail, which may be outdated; `None` without such a stream.
     fn applied_tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>>;
 

@@ -228,12 +228,16 @@ impl StatusExchange {
                 .iter()
                 .flatten()
                 .any(|(address, reason)| is_removal(reason, peers.id()) && is_believed(address));
-            self.self_check.set_removed(is_removed);
+            let accepted = accepted.into_inner();
+            // Silence changes nothing, because a removed node is often cut off from the cluster next.
+            if is_removed || leader.is_some_and(|leader| leader == peers.id() || accepted.contains(&leader)) {
+                self.self_check.set_removed(is_removed);
+            }
             // Just after a restart, peers may still reject this process because they heard from the previous one recently.
             if self.local.uptime() >= UNREACHABLE_AFTER {
                 self.log_new_rejections(rejections.into_iter().flatten().collect());
             }
-            accepted.into_inner()
+            accepted
         })
     }
 

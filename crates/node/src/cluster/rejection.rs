@@ -23,6 +23,8 @@ pub(super) enum Rejection {
     OtherCluster { ours: ClusterId, theirs: ClusterId },
     #[error("the sending node has not joined a cluster yet")]
     NotAMember,
+    #[error("this node does not know node {0} as a member of the cluster")]
+    UnknownMember(ReplicaId),
     #[error("the request is for node {addressed}, but this is node {this}")]
     OtherNode { this: ReplicaId, addressed: ReplicaId },
     #[error("this node is still starting")]

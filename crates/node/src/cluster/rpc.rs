@@ -92,6 +92,12 @@ impl Handler {
             Message::SnapshotLedShards => {
                 Ok(serde_json::to_vec(&self.local.archive()?.write_snapshots().await?)?.into())
             }
+            // A removed node obeys its own bootstrap token, which the cluster has dropped.
+            Message::Restrict(_) | Message::RemoveNode(_)
+                if !self.local.shards.members().replicas.contains(&from) =>
+            {
+                Err(Rejection::UnknownMember(from))
+            }
             Message::Restrict(json) => Ok((self.restrict)(json).await?),
             Message::RemoveNode(number) => {
                 Ok(self.cluster.remove_node(number).await.map(|_| Bytes::new())?)

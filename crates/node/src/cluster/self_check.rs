@@ -42,7 +42,7 @@ struct State {
     missed: Option<(ClusterId, Duration)>,
     /// The uptime when an entry had last waited too long for the disk.
     stalled: Option<Duration>,
-    /// In the last status exchange, the leader of shard 0 said that this node was removed.
+    /// The leader of shard 0 has said that this node was removed, and no leader has accepted this node since.
     is_removed: bool,
     is_stopping: bool,
 }
@@ -116,16 +116,19 @@ impl SelfCheck {
             return Err(unavailable(reason.clone()));
         }
         self.check_not_missed()?;
-        if self.state.lock().is_removed {
-            return Err(unavailable(format!(
-                "node {} was removed from the cluster; use another node",
-                self.local.number()
-            )));
-        }
+        self.check_not_removed()?;
         match shard.tail_guard.is_suspect().then(|| self.tail.problem()).flatten() {
             Some(problem) => Err(unavailable(format!("node {}: {problem}", self.local.number()))),
             None => Ok(()),
         }
+    }
+
+    pub(super) fn check_not_removed(&self) -> api::Result<()> {
+        if !self.state.lock().is_removed {
+            return Ok(());
+        }
+        let message = format!("node {} was removed from the cluster; use another node", self.local.number());
+        Err(Error::new(Code::Unavailable, message))
     }
 
     /// Fences this node if it lacks entries that it once had: its vote could elect a leader that lacks them too.

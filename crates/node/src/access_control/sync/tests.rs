@@ -29,6 +29,10 @@ struct ListLog {
 }
 
 impl ReservedLog for ListLog {
+    fn check_not_removed(&self) -> Result<()> {
+        Ok(())
+    }
+
     fn applied_tail<'a>(&'a self, _: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>> {
         let next = Offset::new(self.records.lock().len() as u64);
         Box::pin(async move { Ok(Some(Tail { next, time: HybridTime::ZERO })) })
