@@ -18,7 +18,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 enum Obstacle {
     NoLeader,
     NotVoting,
-    Behind { entries: u64 },
+    /// This other member had the node's address, and is still a voter.
+    FormerMember {
+        node: u64,
+    },
+    /// The shard lacks a working replica, which the node is to provide.
+    Repair,
+    Behind {
+        entries: u64,
+    },
 }
 
 /// Polls until the contacted node has caught up on every shard. Fails if `longest` passes first.
@@ -46,6 +54,12 @@ async fn check(to: &Connection, longest: Duration) -> Result<Value, CommandError
         None => return Ok(node),
         Some((shard, Obstacle::NoLeader)) => format!("it has no contact with a leader of shard {shard}"),
         Some((shard, Obstacle::NotVoting)) => format!("it is not a voter of shard {shard}"),
+        Some((shard, Obstacle::FormerMember { node })) => {
+            format!("shard {shard} still counts on node {node}, which had the same address")
+        }
+        Some((shard, Obstacle::Repair)) => {
+            format!("it has yet to receive shard {shard}, which lacks a replica")
+        }
         Some((shard, Obstacle::Behind { entries })) => {
             format!("it is {entries} entries behind on shard {shard}")
         }
@@ -61,8 +75,13 @@ fn obstacle(cluster: &Value, shard: &Value, node: &Value) -> Option<Obstacle> {
     let replica = |node: &Value| items(&shard["replicas"]).find(|replica| replica["node"] == *node);
     // With a replication factor, a node needs only the shards that list it, and shard 0, in which it may be a learner.
     let has_placement = cluster["placement"].is_object();
-    if has_placement && shard["shard"] != 0 && replica(node).is_none_or(|own| own["voter"] != true) {
-        return None;
+    if has_placement {
+        if let Some(former) = former_voter(cluster, shard, node) {
+            return Some(Obstacle::FormerMember { node: former });
+        }
+        if shard["shard"] != 0 && replica(node).is_none_or(|own| own["voter"] != true) {
+            return awaits_repair(cluster, shard, node).then_some(Obstacle::Repair);
+        }
     }
     // A peer's version arrives with its first status. Until then, its position is reported as 0.
     let has_reported = items(&cluster["nodes"]).any(|member| {
@@ -79,9 +98,59 @@ fn obstacle(cluster: &Value, shard: &Value, node: &Value) -> Option<Obstacle> {
     (entries > 0).then_some(Obstacle::Behind { entries })
 }
 
+fn member<'a>(cluster: &'a Value, node: &Value) -> Option<&'a Value> {
+    items(&cluster["nodes"]).find(|member| member["node"] == *node)
+}
+
+/// Another voter of the shard at the node's address. Its disk is gone, so the shard may not survive the next node's restart.
+fn former_voter(cluster: &Value, shard: &Value, node: &Value) -> Option<u64> {
+    let address = &member(cluster, node)?["address"];
+    let voters = items(&shard["replicas"]).filter(|replica| replica["voter"] == true);
+    let mut others = voters.map(|replica| &replica["node"]).filter(|voter| *voter != node);
+    others.find(|voter| member(cluster, voter).is_some_and(|member| member["address"] == *address))?.as_u64()
+}
+
+/// Whether the shard is to move to the node, and has fewer working voters than the replication factor until then.
+fn awaits_repair(cluster: &Value, shard: &Value, node: &Value) -> bool {
+    let placement = &cluster["placement"];
+    let Some(planned) = items(&placement["moves"]).find(|one| one["shard"] == shard["shard"]) else {
+        return false;
+    };
+    let is_working = |voter: &&Value| {
+        member(cluster, voter).is_some_and(|member| member["state"] == "up" && member["trouble"].is_null())
+    };
+    let working = items(&planned["from"]).filter(is_working).count() as u64;
+    items(&planned["to"]).any(|voter| voter == node) && Some(working) < placement["replicas"].as_u64()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_node_waits_for_repairs_but_not_for_balancing() {
+        let former = || Some(Obstacle::FormerMember { node: 2 });
+        let cases = [
+            (1, "/placement/replicas", json!(3), None),
+            (0, "/placement/replicas", json!(3), None),
+            (1, "/nodes/1/address", json!(4), former()),
+            (0, "/nodes/1/address", json!(4), former()),
+            (1, "/nodes/1/state", json!("down"), Some(Obstacle::Repair)),
+            (1, "/nodes/1/trouble", json!("its disk is full"), Some(Obstacle::Repair)),
+            (1, "/placement/replicas", json!(5), Some(Obstacle::Repair)),
+        ];
+        for (shard, field, value, expected) in cases {
+            let nodes = [1, 2, 3, 4].map(
+                |node| json!({ "node": node, "address": node, "state": "up", "version": "0.4.0", "trouble": null }),
+            );
+            let replicas = [1, 2, 3, 4].map(|node| json!({ "node": node, "voter": node != 4, "synced": 9 }));
+            let moves = [json!({ "shard": 1, "from": [1, 2, 3], "to": [1, 3, 4] })];
+            let mut cluster = json!({ "nodes": nodes, "placement": { "replicas": 3, "moves": moves } });
+            *cluster.pointer_mut(field).unwrap() = value;
+            let shard = json!({ "shard": shard, "leader": 1, "replicas": replicas });
+            assert_eq!(obstacle(&cluster, &shard, &json!(4)), expected, "{cluster} {shard}");
+        }
+    }
 
     #[test]
     fn only_the_node_and_its_leader_decide() {
