@@ -12,7 +12,7 @@ mod status;
 mod tcp;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -398,6 +398,26 @@ impl Peers {
             }
             peer.advance_kept(other.kept.iter().copied());
         }
+    }
+
+    /// Other addresses at which a silent peer may be found: those at which the remaining peers reach it.
+    ///
+    /// Two nodes that move at the same time have no other way to find each other. An address is adopted only once the peer has responded
+    /// there, because it may be valid only in the reporter's network.
+    #[doc(hidden)]
+    pub fn reported_addresses(&self) -> BTreeSet<(ReplicaId, String)> {
+        let known = self.known.read();
+        let is_heard = |peer: &Peer| self.was_heard_within(peer, ADDRESS_CHANGE_DELAY);
+        let mut reported = BTreeSet::new();
+        for (node, silent) in known.iter().filter(|(_, peer)| !is_heard(peer)) {
+            let statuses = known.values().filter(|peer| is_heard(peer)).flat_map(|peer| &peer.greeting);
+            let reports = statuses
+                .filter(|status| status.reaches.contains(&node.get()))
+                .flat_map(|status| &status.known)
+                .filter(|report| report.id() == *node && report.address != silent.address);
+            reported.extend(reports.map(|report| (*node, report.address.clone())));
+        }
+        reported
     }
 
     /// The end of the entries of a shard that a peer is known to have committed and synced.

@@ -177,6 +177,9 @@ impl StatusExchange {
                 // If two nodes have had the address, either may be there now, and must get all of its positions.
                 addresses.entry(peer.address).or_default().push(replica);
             }
+            for (replica, address) in peers.reported_addresses() {
+                addresses.entry(address).or_default().push(replica);
+            }
             addresses.retain(|address, _| !address.is_empty() && *address != peers.address());
             let own = self.own_status();
             let responses = Mutex::new(BTreeMap::new());

@@ -128,7 +128,8 @@ impl<'a> Quarantine<'a> {
 
     fn addresses(&self) -> BTreeSet<String> {
         let known = self.peers.table().into_values().map(|peer| peer.address);
-        let all = join_addresses(self.config).into_iter().chain(known);
+        let reported = self.peers.reported_addresses().into_iter().map(|(_, address)| address);
+        let all = join_addresses(self.config).into_iter().chain(known).chain(reported);
         all.filter(|address| !address.is_empty() && *address != self.peers.address()).collect()
     }
 
