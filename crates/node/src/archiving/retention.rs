@@ -165,6 +165,7 @@ impl Purging {
         if matches!(is_deleted, Ok(true)) {
             return false;
         }
+        let mut purges = Vec::new();
         for handle in self.context.shards.replicas() {
             let shard = handle.id;
             let part = Activity::Retention(handle.id);
@@ -197,31 +198,45 @@ impl Purging {
                 end <= super::archived(handle),
                 "shard {shard}: purging unarchived entries before {end}"
             );
-            match self.purge_shard(handle, end.min(confirmed)).await {
-                Ok(()) => self.context.errors.recovered(part),
-                Err(error) => {
-                    if let Some(times) = self.context.errors.count_failure(part) {
-                        tracing::error!(%shard, %error, times, "failed to purge archived WAL segments; retrying");
-                    }
-                    done = false;
-                }
-            }
+            purges.push((handle, self.prepare_purge(handle, end.min(confirmed)).await));
         }
-        done
+        // Concurrently, because each shard's leader may have to wait for a silent follower.
+        let purges = purges.into_iter().map(|(shard, prepared)| self.finish_purge(shard, prepared));
+        join_all(purges).await.into_iter().all(|is_purged| is_purged) && done
     }
 
-    /// Purges the shard's applied entries before `end`, which must be archived.
-    async fn purge_shard(&self, shard: &Shard, end: Index) -> io::Result<()> {
+    /// Returns the shard's last applied entry before `end`, unless it is purged already, and writes the checkpoint that a purge needs.
+    ///
+    /// The shards take turns, because a checkpoint needs memory and disk space for a copy of the state.
+    async fn prepare_purge(&self, shard: &Shard, end: Index) -> io::Result<Option<EntryId>> {
         let end = end.min(shard.view.progress().end);
-        let Some(last) = end.previous() else { return Ok(()) };
+        let Some(last) = end.previous() else { return Ok(None) };
         if self.context.wal.log_state(shard.id).purged.is_some_and(|purged| purged.index >= last) {
-            return Ok(());
+            return Ok(None);
         }
-        let Some(term) = self.context.wal.term_of(shard.id, last) else { return Ok(()) };
+        let Some(term) = self.context.wal.term_of(shard.id, last) else { return Ok(None) };
         duramen_failpoint::reached(Point::PurgeConfirmed);
-        let purged = shard.purge(EntryId { index: last, term }).await;
-        duramen_failpoint::reached(Point::PurgeNoted);
-        purged
+        shard.checkpoint_beyond(end).await?;
+        Ok(Some(EntryId { index: last, term }))
+    }
+
+    /// Purges the shard through the prepared entry, which must be archived. Returns false if either step has failed.
+    async fn finish_purge(&self, shard: &Shard, prepared: io::Result<Option<EntryId>>) -> bool {
+        let part = Activity::Retention(shard.id);
+        let purge = async {
+            let Some(last) = prepared? else { return Ok(()) };
+            let purged = shard.purge(last).await;
+            duramen_failpoint::reached(Point::PurgeNoted);
+            purged
+        };
+        let Err(error) = purge.await else {
+            self.context.errors.recovered(part);
+            return true;
+        };
+        if let Some(times) = self.context.errors.count_failure(part) {
+            tracing::error!(shard = %shard.id, %error, times, "failed to purge archived WAL segments; retrying");
+        }
+        false
     }
 
     /// Archives the internal entries of otherwise idle shards, whose ticks would pin segments that exceed retention. Returns false if that

@@ -29,10 +29,12 @@ use super::machine::SnapshotState;
 use super::quiescence::Quiescence;
 use super::raft::{RaftLogId, RaftVote, ShardRaft, entry_id, log_id};
 use super::rpc::{InstallSnapshot, PreVote, Request, append_chunks, call};
-use crate::peers::{Peers, ReplicaId};
+use crate::peers::{Peers, ReplicaId, UNREACHABLE_AFTER};
 
 /// The timeout of `AppendEntries`, which includes the follower's write and fsync.
 const APPEND_ENTRIES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a request to an unreachable follower checks that the follower still responds, and how long it waits for that.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of `InstallSnapshot`, which includes replaying the state from the archive.
 const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -120,6 +122,40 @@ impl RaftClient {
         {
             return Ok(AppendEntriesResponse::PartialSuccess(Some(matched)));
         }
+        // The library purges no entry that a request in flight may need, so a frozen follower must not hold one until its timeout.
+        self.check_responsive(request).await?;
+        let silence = async {
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                self.check_responsive(request).await?;
+            }
+        };
+        tokio::select! {
+            biased;
+            response = self.send_missing_entries(request, stall, is_bulk) => response,
+            failure = silence => failure,
+        }
+    }
+
+    /// Fails if the follower has sent no status for some time, and doesn't respond to `request` without its entries either.
+    async fn check_responsive(
+        &self,
+        request: &AppendEntriesRequest<ShardRaft>,
+    ) -> Result<(), Unreachable<ShardRaft>> {
+        if self.network.peers.as_ref().is_some_and(|peers| peers.is_silent_for(self.to, UNREACHABLE_AFTER)) {
+            let probe = AppendEntriesRequest { entries: Vec::new(), ..*request };
+            // Boxed, because it is rare and its future is large.
+            Box::pin(self.send(&probe, PROBE_INTERVAL)).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_missing_entries(
+        &self,
+        request: &AppendEntriesRequest<ShardRaft>,
+        stall: Option<RaftLogId>,
+        is_bulk: bool,
+    ) -> Response {
         let shortened = self.without_known_entries(request);
         let sent = shortened.as_ref().unwrap_or(request);
         let _permit = match self.network.peers.as_ref().filter(|_| is_catching_up(sent)) {
