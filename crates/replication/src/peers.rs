@@ -160,6 +160,8 @@ pub struct Peer {
     /// The feature levels that came with `greeting`.
     levels: Levels,
     capabilities: Capabilities,
+    /// See [`Hello::predecessors`].
+    predecessors: Option<BTreeSet<ReplicaId>>,
     /// When the peer last made a request after which it waits for a commit.
     awaited: Option<Duration>,
     catching_up: Option<Arc<Semaphore>>,
@@ -381,6 +383,24 @@ impl Peers {
         if let Some(peer) = self.known.write().get_mut(&replica) {
             peer.capabilities = capabilities;
         }
+    }
+
+    /// Records [`Hello::predecessors`].
+    #[doc(hidden)]
+    pub fn record_predecessors(&self, replica: ReplicaId, predecessors: BTreeSet<ReplicaId>) {
+        if let Some(peer) = self.known.write().get_mut(&replica) {
+            peer.predecessors = Some(predecessors);
+        }
+    }
+
+    /// Whether a peer has joined at the address of `former`. If its release doesn't report that, it is assumed.
+    #[doc(hidden)]
+    pub fn is_successor(&self, replica: ReplicaId, former: ReplicaId) -> bool {
+        let known = self.known.read();
+        known
+            .get(&replica)
+            .and_then(|peer| peer.predecessors.as_ref())
+            .is_none_or(|all| all.contains(&former))
     }
 
     /// The capabilities in the peer's latest status, or none.

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::INTERVAL;
 use super::exchange::ineligibility;
 use super::membership::REPLACED_AFTER;
+use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::errors::not_proposed;
 use crate::local::LocalNode;
@@ -28,6 +29,7 @@ const WARM_UP: Duration = Duration::from_secs(30);
 pub(super) struct Controller {
     pub local: Arc<LocalNode>,
     pub peers: Arc<Peers>,
+    pub roster: Arc<Roster>,
     pub router: Arc<Router>,
     pub self_check: Arc<SelfCheck>,
     /// `cluster.replace_after`.
@@ -105,21 +107,21 @@ impl Controller {
         }
     }
 
-    /// The members that will never return: the lost ones, and those whose address another member has taken.
+    /// The members that will never return: the lost ones, and those at whose address a new member has joined.
     pub(super) fn gone_nodes(&self, map: &PlacementMap) -> Nodes {
         let members = self.local.shards.members().replicas;
         let mut table = self.peers.table();
         table.retain(|node, _| members.contains(node));
-        let is_taken = |address: &String| {
-            *address == self.peers.address()
-                || table.iter().any(|(node, peer)| {
-                    peer.address == *address
-                        && self.router.routes.knows(*node)
-                        && self.router.is_reachable(*node)
-                })
+        let node_at = |address: &String| {
+            if *address == self.peers.address() {
+                return Some(self.peers.id());
+            }
+            let mut there = table.iter().filter(|(_, peer)| peer.address == *address).map(|(node, _)| *node);
+            there.find(|node| self.router.routes.knows(*node) && self.router.is_reachable(*node))
         };
-        let replaced = table.iter().filter(|(node, peer)| {
-            self.peers.is_silent_for(**node, REPLACED_AFTER) && is_taken(&peer.address)
+        let replaced = table.iter().filter(|(former, peer)| {
+            self.peers.is_silent_for(**former, REPLACED_AFTER)
+                && node_at(&peer.address).is_some_and(|node| self.roster.is_successor(node, **former))
         });
         replaced.map(|(node, _)| *node).chain(&map.lost & &members).collect()
     }

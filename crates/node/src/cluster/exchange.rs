@@ -133,6 +133,7 @@ impl StatusExchange {
         };
         let mut hello = Hello::new(status, self.pin.levels());
         hello.capabilities = Capabilities::ALL;
+        hello.predecessors = Some(self.roster.predecessors());
         hello.kafka = self.kafka.lock().get(&me.id()).cloned().unwrap_or_default();
         if self.local.shards.has_placement() {
             hello.placement = Some(self.announcer.placement());
@@ -305,7 +306,7 @@ impl StatusExchange {
     /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
     async fn accept_status(
         &self,
-        Hello { status: other, levels, capabilities, kafka, placement, .. }: Hello,
+        Hello { status: other, levels, capabilities, kafka, placement, predecessors, .. }: Hello,
         response: Option<(&str, Duration)>,
     ) -> Result<(), Rejection> {
         let this = self.peers.id();
@@ -340,6 +341,9 @@ impl StatusExchange {
         let other = Arc::new(other);
         self.peers.record_status(Arc::clone(&other), levels, at)?;
         self.peers.record_capabilities(other.id(), capabilities);
+        if let Some(predecessors) = predecessors {
+            self.peers.record_predecessors(other.id(), predecessors);
+        }
         self.kafka.lock().insert(other.id(), kafka);
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
         if let Some((archive, placement)) = self.local.archive.as_ref().zip(placement.as_ref()) {

@@ -73,6 +73,7 @@ impl Member {
         let controller = Arc::new(Controller {
             local: local.clone(),
             peers: peers.clone(),
+            roster: roster.clone(),
             router: router.clone(),
             self_check: self_check.clone(),
             replace_after: config.cluster.replace_after,

@@ -166,7 +166,10 @@ impl Membership {
             let before = || {
                 now.replicas.iter().filter(|other| **other != replica && address(other) == address(&replica))
             };
-            if before().all(|other| self.peers.is_silent_for(*other, REPLACED_AFTER)) {
+            let is_replaced = |other: &ReplicaId| {
+                self.peers.is_silent_for(*other, REPLACED_AFTER) && self.roster.is_successor(replica, *other)
+            };
+            if before().all(is_replaced) {
                 replaced.extend(before().copied());
                 if before().any(|other| now.voters.contains(other)) {
                     voters.insert(replica);

@@ -2,7 +2,7 @@
 //!
 //! Without the file, a node learns it again from its peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,6 +33,9 @@ struct PeersFile {
     barred: Option<String>,
     /// The other members, followed by removed ones that `cluster.join` may still name. The latter have no positions.
     peers: Vec<KnownPeer>,
+    /// See [`Roster::predecessors`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    predecessors: Vec<u64>,
 }
 
 impl PeersFile {
@@ -48,7 +51,14 @@ impl PeersFile {
         let cluster = me.cluster;
         let replica = me.replica;
         let stored = Self::read(directory).filter(|file| (file.cluster, file.replica) == (cluster, replica));
-        stored.unwrap_or(Self { cluster, replica, joined: false, barred: None, peers: Vec::new() })
+        stored.unwrap_or(Self {
+            cluster,
+            replica,
+            joined: false,
+            barred: None,
+            peers: Vec::new(),
+            predecessors: Vec::new(),
+        })
     }
 
     /// A power cut leaves the old file or the new one.
@@ -95,6 +105,9 @@ pub(crate) struct Fenced(String);
 #[derive(Debug)]
 pub(crate) struct StoredRoster {
     joined: AtomicBool,
+    /// This process has started before the node joined, so it has the address at which the node joins.
+    started_as_new: bool,
+    predecessors: parking_lot::Mutex<BTreeSet<ReplicaId>>,
     /// The addresses of the nodes that were members at some time, until the cluster has as many as `cluster.join` names.
     former_members: parking_lot::Mutex<BTreeMap<ReplicaId, String>>,
     /// The file, and the node's uptime when it was written.
@@ -114,6 +127,10 @@ impl StoredRoster {
         let is_stored = PeersFile::read(directory).as_ref() == Some(&file) || file.write(directory).is_ok();
         Ok(Self {
             joined: AtomicBool::new(file.joined),
+            started_as_new: !file.joined,
+            predecessors: parking_lot::Mutex::new(
+                file.predecessors.iter().copied().map(ReplicaId::new).collect(),
+            ),
             former_members: parking_lot::Mutex::new(
                 file.peers.iter().map(|known| (known.id(), known.address.clone())).collect(),
             ),
@@ -220,6 +237,26 @@ impl Roster {
         self.stored.joined.fetch_or(is_in, Ordering::Relaxed) || is_in
     }
 
+    /// The members that had this node's address when it joined, and that it therefore replaces (ADR 56).
+    pub(super) fn predecessors(&self) -> BTreeSet<ReplicaId> {
+        let mut predecessors = self.stored.predecessors.lock();
+        if self.stored.started_as_new {
+            let address = self.peers.address();
+            let same = self.peers.table().into_iter().filter(|(_, peer)| peer.address == address);
+            predecessors.extend(same.map(|(node, _)| node));
+        }
+        predecessors.clone()
+    }
+
+    /// Whether `node`, which may be this one, has joined at the address of `former`. A member that has only moved there replaces nobody.
+    pub(super) fn is_successor(&self, node: ReplicaId, former: ReplicaId) -> bool {
+        if node == self.peers.id() {
+            self.predecessors().contains(&former)
+        } else {
+            self.peers.is_successor(node, former)
+        }
+    }
+
     /// See [`StoredRoster::departed`].
     pub(super) fn departed(&self) -> BTreeMap<ReplicaId, String> {
         let members = self.local.shards.members().replicas;
@@ -247,6 +284,7 @@ impl Roster {
             joined: self.has_joined(),
             barred: self.peers.barred.get().cloned(),
             peers,
+            predecessors: self.predecessors().into_iter().map(ReplicaId::get).collect(),
         };
         let is_due = written.as_ref().is_none_or(|(before, at)| {
             let is_time = self.local.uptime() >= *at + SAVE_INTERVAL || self.local.closing.is_cancelled();

@@ -3,6 +3,7 @@
 //! It replaces the fixed encoding of [`PeerStatus`] between nodes that both know it. A release may add fields, but only as hints, because
 //! older releases skip them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use prost::Message as _;
 
 use super::placement::{NodePlacement, WirePlacement};
 use super::wire::{MessageKind, RequestKind};
-use super::{KnownPeer, PeerStatus, ReplicaReport, RpcError, undecodable_response};
+use super::{KnownPeer, PeerStatus, ReplicaId, ReplicaReport, RpcError, undecodable_response};
 
 const WHAT: &str = "peer status";
 /// It bounds the memory that decoding takes. The status of a node with 256 shards has about 60 KiB.
@@ -88,6 +89,9 @@ pub struct Hello {
     pub kafka: KafkaAddresses,
     /// `None` if every node has every shard.
     pub placement: Option<NodePlacement>,
+    /// The members that had the node's address when it joined. `None` if its release doesn't report them.
+    #[doc(hidden)]
+    pub predecessors: Option<BTreeSet<ReplicaId>>,
 }
 
 /// Exchanges the status with the node at `address`, in the newest encoding that both nodes know. `send` sends one request to it.
@@ -182,6 +186,14 @@ struct WireHello {
     spaced_leaders: bool,
     #[prost(message, optional, tag = "32")]
     placement: Option<WirePlacement>,
+    #[prost(message, optional, tag = "33")]
+    predecessors: Option<WireNodes>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireNodes {
+    #[prost(uint64, repeated, tag = "1")]
+    nodes: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -228,11 +240,12 @@ impl Hello {
             },
             kafka: KafkaAddresses { main: None, external: None },
             placement: None,
+            predecessors: None,
         }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { status, levels, capabilities, kafka, placement } = self.clone();
+        let Self { status, levels, capabilities, kafka, placement, predecessors } = self.clone();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let mark =
             |(end, chain): (Index, ChainValue)| WireMark { end: end.get(), chain: chain.as_bytes().to_vec() };
@@ -276,6 +289,8 @@ impl Hello {
             follower_fetches: capabilities.follower_fetches,
             spaced_leaders: capabilities.spaced_leaders,
             placement: placement.map(NodePlacement::into_wire),
+            predecessors: predecessors
+                .map(|nodes| WireNodes { nodes: nodes.into_iter().map(ReplicaId::get).collect() }),
         };
         wire.encode_to_vec().into()
     }
@@ -305,6 +320,8 @@ impl Hello {
         };
         let kafka = KafkaAddresses { main: wire.kafka.clone(), external: wire.kafka_external.clone() };
         let placement = wire.placement.as_ref().map(NodePlacement::from_wire).transpose()?;
+        let predecessors =
+            wire.predecessors.as_ref().map(|list| list.nodes.iter().copied().map(ReplicaId::new).collect());
         match wire.rejection {
             Some(reason) => Ok(Err(reason)),
             None => Ok(Ok(Self {
@@ -313,6 +330,7 @@ impl Hello {
                 capabilities,
                 kafka,
                 placement,
+                predecessors,
             })),
         }
     }
@@ -436,6 +454,14 @@ mod tests {
         // Field 99 with the integer 1.
         let bytes = [&newer.encode()[..], b"\x98\x06\x01"].concat();
         assert_eq!(Hello::decode(&bytes), Ok(newer));
+    }
+
+    #[test]
+    fn no_predecessors_differ_from_unreported_ones() {
+        for predecessors in [None, Some([].into()), Some([ReplicaId::new(7)].into())] {
+            let hello = Hello { predecessors, ..hello(2, NEW) };
+            assert_eq!(Hello::decode(&hello.encode()), Ok(hello));
+        }
     }
 
     #[test]

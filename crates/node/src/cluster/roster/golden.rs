@@ -23,7 +23,14 @@ fn removal_text_matches_golden_file() {
 #[test]
 fn peers_json_matches_golden_files() {
     let peers = vec![KnownPeer { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![5, 0] }];
-    let member = PeersFile { cluster: CLUSTER, replica: REPLICA.get(), joined: true, barred: None, peers };
+    let member = PeersFile {
+        cluster: CLUSTER,
+        replica: REPLICA.get(),
+        joined: true,
+        barred: None,
+        peers,
+        predecessors: Vec::new(),
+    };
     let fenced = PeersFile { joined: false, barred: Some("the reason".to_owned()), ..member.clone() };
     for (name, file) in [("peers.json", member), ("peers-fenced.json", fenced)] {
         let golden = GOLDEN.assert_golden(name, &serde_json::to_vec(&file).unwrap());
