@@ -162,6 +162,8 @@ pub struct Peer {
     capabilities: Capabilities,
     /// See [`Hello::predecessors`].
     predecessors: Option<BTreeSet<ReplicaId>>,
+    /// Since when every status of the peer has said that it can't store entries.
+    broken_since: Option<Duration>,
     /// When the peer last made a request after which it waits for a commit.
     awaited: Option<Duration>,
     catching_up: Option<Arc<Semaphore>>,
@@ -383,6 +385,22 @@ impl Peers {
         if let Some(peer) = self.known.write().get_mut(&replica) {
             peer.capabilities = capabilities;
         }
+    }
+
+    /// Records whether the peer's latest status says that it can't store entries.
+    #[doc(hidden)]
+    pub fn record_broken(&self, replica: ReplicaId, is_broken: bool) {
+        if let Some(peer) = self.known.write().get_mut(&replica) {
+            let since = peer.broken_since.unwrap_or_else(|| self.clock.wall().monotonic());
+            peer.broken_since = is_broken.then_some(since);
+        }
+    }
+
+    /// Whether the peer has been unable to store entries for `age`.
+    #[doc(hidden)]
+    pub fn is_broken_for(&self, replica: ReplicaId, age: Duration) -> bool {
+        let since = self.known.read().get(&replica).and_then(|peer| peer.broken_since);
+        since.is_some_and(|since| self.clock.wall().monotonic().saturating_sub(since) >= age)
     }
 
     /// Records [`Hello::predecessors`].

@@ -101,6 +101,7 @@ impl Controller {
             _ => return NodeHealth::Unreachable,
         };
         match is_eligible {
+            false if self.peers.is_broken_for(node, self.replace_after) => NodeHealth::Broken,
             false => NodeHealth::Ineligible,
             true if uptime < WARM_UP.min(self.replace_after / 10) => NodeHealth::Starting,
             true => NodeHealth::Up,

@@ -133,6 +133,7 @@ impl StatusExchange {
         };
         let mut hello = Hello::new(status, self.pin.levels());
         hello.capabilities = Capabilities::ALL;
+        hello.is_disk_full = hello.status.unfit.is_some() && self.self_check.is_disk_full();
         hello.predecessors = Some(self.roster.predecessors());
         hello.kafka = self.kafka.lock().get(&me.id()).cloned().unwrap_or_default();
         if self.local.shards.has_placement() {
@@ -306,7 +307,7 @@ impl StatusExchange {
     /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
     async fn accept_status(
         &self,
-        Hello { status: other, levels, capabilities, kafka, placement, predecessors, .. }: Hello,
+        Hello { status: other, levels, capabilities, kafka, placement, predecessors, is_disk_full, .. }: Hello,
         response: Option<(&str, Duration)>,
     ) -> Result<(), Rejection> {
         let this = self.peers.id();
@@ -341,6 +342,8 @@ impl StatusExchange {
         let other = Arc::new(other);
         self.peers.record_status(Arc::clone(&other), levels, at)?;
         self.peers.record_capabilities(other.id(), capabilities);
+        let is_outside_raft = other.shards == 0;
+        self.peers.record_broken(other.id(), is_disk_full || is_outside_raft);
         if let Some(predecessors) = predecessors {
             self.peers.record_predecessors(other.id(), predecessors);
         }

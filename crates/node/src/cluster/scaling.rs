@@ -200,11 +200,8 @@ fn set_factor(map: &mut PlacementMap, seen: &Observation, factor: u8) -> Result<
         );
         return Err(Error::new(Code::Unavailable, message));
     }
-    let running = seen
-        .nodes
-        .keys()
-        .copied()
-        .filter(|node| seen.health(*node) != NodeHealth::Dead && !map.is_draining(*node));
+    let running =
+        seen.nodes.keys().copied().filter(|node| !seen.health(*node).has_failed() && !map.is_draining(*node));
     let zones = Zones::of(map, running);
     if !zones.can_hold(factor, factor) {
         return Err(invalid(format!(

@@ -233,6 +233,11 @@ impl SelfCheck {
         (entry.id.index >= *shard.archived.borrow()).then(|| describe_corruption(&entry.error))
     }
 
+    pub(super) fn is_disk_full(&self) -> bool {
+        // Call `shortage` first: it measures the free space again, and `check_space` only reads the last measurement.
+        self.local.wal.shortage() > 0 && self.local.wal.check_space().is_err_and(|error| error.is_disk_full())
+    }
+
     /// Why this node should lead no shard, and what to do about it.
     pub(super) fn ineligibility(&self) -> Option<String> {
         if self.state.lock().is_removed {
@@ -271,9 +276,7 @@ impl SelfCheck {
                 "it cannot open the archive; run `duramenctl archive status` against that node".to_owned(),
             );
         }
-        // Call `shortage` first: it measures the free space again, and `check_space` only reads the last measurement.
-        let is_full = self.local.wal.shortage() > 0
-            && self.local.wal.check_space().is_err_and(|error| error.is_disk_full());
+        let is_full = self.is_disk_full();
         let state = self.state.lock();
         let reasons = [
             (is_full, "its disk is full; free some space"),

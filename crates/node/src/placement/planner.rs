@@ -23,9 +23,18 @@ pub(crate) enum NodeHealth {
     Starting,
     /// It votes, but should get nothing.
     Ineligible,
+    /// It responds, but has been unable to store entries for `cluster.replace_after`.
+    Broken,
     Unreachable,
-    /// Its shards must move.
+    /// It has been unreachable for that long, or will never return.
     Dead,
+}
+
+impl NodeHealth {
+    /// Whether the node's shards must move.
+    pub(crate) const fn has_failed(self) -> bool {
+        matches!(self, Self::Broken | Self::Dead)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -92,7 +101,7 @@ pub(crate) fn advance(map: &mut PlacementMap, seen: &Observation) {
 
 fn tighten_zone_limit(map: &mut PlacementMap, seen: &Observation) {
     let staying =
-        map.nodes.keys().copied().filter(|node| seen.health(*node) != NodeHealth::Dead && map.admits(*node));
+        map.nodes.keys().copied().filter(|node| !seen.health(*node).has_failed() && map.admits(*node));
     let staying = Nodes::from_iter(staying);
     // An operator may have relaxed the limit for a dead zone. A node that has restarted doesn't know yet that it is dead.
     if staying.iter().any(|node| seen.health(*node) == NodeHealth::Unreachable) {
@@ -127,7 +136,7 @@ fn end_moves(map: &mut PlacementMap, seen: &Observation) {
 fn purpose(map: &PlacementMap, seen: &Observation, voters: &Nodes) -> Purpose {
     if voters.len() < map.factor.into() {
         Purpose::Growth
-    } else if voters.iter().any(|node| seen.health(*node) == NodeHealth::Dead) {
+    } else if voters.iter().any(|node| seen.health(*node).has_failed()) {
         Purpose::Repair
     } else if voters.len() > map.factor.into()
         || voters.iter().any(|node| must_leave(map, seen, voters, *node))

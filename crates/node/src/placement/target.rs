@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use duramen_replication::peers::ReplicaId;
 
 use super::layout::Layout;
-use super::{NodeHealth, Nodes, Observation, PlacementMap};
+use super::{Nodes, Observation, PlacementMap};
 
 struct Target<'a> {
     map: &'a PlacementMap,
@@ -40,7 +40,7 @@ pub(super) fn plan(map: &PlacementMap, seen: &Observation) -> Vec<Nodes> {
 
 /// Whether a voter must be replaced, regardless of the balance.
 pub(super) fn must_leave(map: &PlacementMap, seen: &Observation, voters: &Nodes, node: ReplicaId) -> bool {
-    seen.health(node) == NodeHealth::Dead
+    seen.health(node).has_failed()
         || !map.admits(node)
         || map.count_in_zone_of(node, voters) > map.zone_limit.into()
 }

@@ -96,6 +96,18 @@ impl Model {
 }
 
 #[test]
+fn broken_node_loses_its_shards_and_an_ineligible_one_keeps_them() {
+    let mut model = Model::new(3, 4, "----");
+    model.set(3, NodeHealth::Ineligible);
+    model.settle();
+    assert_eq!(model.counts(), [3; 4]);
+    model.set(3, NodeHealth::Broken);
+    model.settle();
+    assert_eq!(model.counts(), [4, 4, 4, 0]);
+    assert_eq!(meta_voters(&model.map, &model.seen, &nodes([0, 1, 3])), nodes([0, 1, 2]));
+}
+
+#[test]
 fn growth_takes_the_fewest_moves_and_spreads_each_topic() {
     for zones in ["abc", "---"] {
         let mut model = Model::new(3, 48, zones);

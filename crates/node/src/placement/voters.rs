@@ -1,6 +1,6 @@
 //! The steps of one move, and the voters of shard 0.
 
-use super::{NodeHealth, Nodes, Observation, PlacementMap};
+use super::{Nodes, Observation, PlacementMap};
 
 /// The next voters on the way from `current` to `wanted`. `None` until enough of them are `ready`, which means responsive and caught up.
 ///
@@ -32,8 +32,7 @@ pub(crate) fn next_voters(
 /// Five voters for shard 0, or three if the cluster or its zones are too small. They are spread over the zones.
 pub(crate) fn meta_voters(map: &PlacementMap, seen: &Observation, current: &Nodes) -> Nodes {
     let mut candidates = seen.receivers(map);
-    candidates
-        .extend(current.iter().filter(|node| seen.health(**node) != NodeHealth::Dead && map.admits(**node)));
+    candidates.extend(current.iter().filter(|node| !seen.health(**node).has_failed() && map.admits(**node)));
     let choose = |count| {
         let mut chosen = Nodes::new();
         for _ in 0..count {

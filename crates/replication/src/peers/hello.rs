@@ -92,6 +92,9 @@ pub struct Hello {
     /// The members that had the node's address when it joined. `None` if its release doesn't report them.
     #[doc(hidden)]
     pub predecessors: Option<BTreeSet<ReplicaId>>,
+    /// The node rejects appends for lack of disk space.
+    #[doc(hidden)]
+    pub is_disk_full: bool,
 }
 
 /// Exchanges the status with the node at `address`, in the newest encoding that both nodes know. `send` sends one request to it.
@@ -188,6 +191,8 @@ struct WireHello {
     placement: Option<WirePlacement>,
     #[prost(message, optional, tag = "33")]
     predecessors: Option<WireNodes>,
+    #[prost(bool, tag = "34")]
+    is_disk_full: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -241,11 +246,13 @@ impl Hello {
             kafka: KafkaAddresses { main: None, external: None },
             placement: None,
             predecessors: None,
+            is_disk_full: false,
         }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { status, levels, capabilities, kafka, placement, predecessors } = self.clone();
+        let Self { status, levels, capabilities, kafka, placement, predecessors, is_disk_full } =
+            self.clone();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let mark =
             |(end, chain): (Index, ChainValue)| WireMark { end: end.get(), chain: chain.as_bytes().to_vec() };
@@ -291,6 +298,7 @@ impl Hello {
             placement: placement.map(NodePlacement::into_wire),
             predecessors: predecessors
                 .map(|nodes| WireNodes { nodes: nodes.into_iter().map(ReplicaId::get).collect() }),
+            is_disk_full,
         };
         wire.encode_to_vec().into()
     }
@@ -326,6 +334,7 @@ impl Hello {
             Some(reason) => Ok(Err(reason)),
             None => Ok(Ok(Self {
                 levels: wire.levels()?,
+                is_disk_full: wire.is_disk_full,
                 status: wire.into_status()?,
                 capabilities,
                 kafka,
