@@ -152,6 +152,24 @@ impl Leadership {
         moves.take(MAX_MOVES).collect()
     }
 
+    /// Hands shard 0 to a voter that reaches more members, if this leader has a broken link. Every node needs that leader, even one that
+    /// shares no other shard with it.
+    async fn reconnect_meta(&self) {
+        let meta = self.local.shards.meta();
+        let cut_off = self.self_check.broken_links();
+        if cut_off.is_empty() || !meta.is_leader() {
+            return;
+        }
+        let needed =
+            &(&cut_off | &self.self_check.responded().into_iter().collect()) & &meta.replica_set().replicas;
+        let reaches_all = |voter: ReplicaId| {
+            let Some(status) = self.peers.status_of(voter) else { return false };
+            needed.iter().all(|node| *node == voter || status.reaches.contains(&node.get()))
+        };
+        let eligible = self.candidates(MIN_UPTIME);
+        meta.transfer_leadership(|voter| eligible.contains_key(&voter) && reaches_all(voter)).await;
+    }
+
     pub(super) async fn rebalance(&self) {
         if self.self_check.is_stopping() {
             return;
@@ -182,7 +200,10 @@ impl Leadership {
                 .iter()
                 .filter(|shard| self.self_check.unarchived_corruption(shard).is_some());
             join_all(corrupt.map(|shard| shard.transfer_leadership(|_| true))).await;
-        } else if !self.surplus().is_empty() {
+            return;
+        }
+        self.reconnect_meta().await;
+        if !self.surplus().is_empty() {
             // A target may have begun to shut down since its last status.
             self.exchange.run_once().await;
             let moves = self.surplus().into_iter();

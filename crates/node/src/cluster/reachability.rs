@@ -10,12 +10,12 @@ use duramen_replication::peers::{ReplicaId, UNREACHABLE_AFTER};
 pub(super) struct Reachability {
     /// The nodes that responded in the last exchange.
     pub(super) responded: Vec<ReplicaId>,
-    /// The voters that respond to others but not to this node, each with the uptime at which that began.
+    /// The members that respond to others but not to this node, each with the uptime at which that began.
     partitioned: BTreeMap<ReplicaId, Duration>,
 }
 
 impl Reachability {
-    /// Records an exchange. `responses` has each node that responded, with the nodes that it reaches. `others` are the other voters.
+    /// Records an exchange. `responses` has each node that responded, with the nodes that it reaches. `others` are the other members.
     pub(super) fn record_exchange(
         &mut self,
         responses: &BTreeMap<ReplicaId, Vec<ReplicaId>>,
@@ -32,9 +32,10 @@ impl Reachability {
         self.responded = responses.keys().copied().collect();
     }
 
-    /// A node that is up but unreachable from here, so that this node could not serve its clients as a leader. It is reported after a
-    /// delay, because a node that is crashing or starting briefly looks the same.
-    pub(super) fn broken_link(&self, now: Duration) -> Option<ReplicaId> {
-        self.partitioned.iter().find(|(_, since)| now >= **since + UNREACHABLE_AFTER).map(|(node, _)| *node)
+    /// The members that are up but unreachable from here, so that this node could not serve their clients as a leader. They are reported
+    /// after a delay, because a node that is crashing or starting briefly looks the same.
+    pub(super) fn broken_links(&self, now: Duration) -> BTreeSet<ReplicaId> {
+        let lasting = self.partitioned.iter().filter(|(_, since)| now >= **since + UNREACHABLE_AFTER);
+        lasting.map(|(node, _)| *node).collect()
     }
 }

@@ -69,12 +69,14 @@ impl SelfCheck {
 
     /// Records a status exchange. `responses` has each node that responded, with the nodes that it reaches.
     pub(super) fn record_responses(&self, responses: &BTreeMap<ReplicaId, Vec<ReplicaId>>) {
-        // A link matters only between nodes that share a shard.
-        let mut others = BTreeSet::from_iter(
-            self.local.shards.serving_replicas().flat_map(|shard| shard.replica_set().voters),
-        );
+        let mut others = self.local.shards.replica_holders();
         others.remove(&self.peers.id());
         self.reach.lock().record_exchange(responses, &others, self.local.uptime());
+    }
+
+    /// See [`Reachability::broken_links`].
+    pub(super) fn broken_links(&self) -> BTreeSet<ReplicaId> {
+        self.reach.lock().broken_links(self.local.uptime())
     }
 
     /// The nodes that responded in the last status exchange.
@@ -266,7 +268,11 @@ impl SelfCheck {
                 lead.abs()
             ));
         }
-        if let Some(node) = self.reach.lock().broken_link(self.local.uptime()) {
+        // A link to a learner matters only to the leader of shard 0, which hands over just that shard.
+        let shares_a_shard = |node: &ReplicaId| {
+            self.local.shards.serving_replicas().any(|shard| shard.replica_set().voters.contains(node))
+        };
+        if let Some(node) = self.broken_links().into_iter().find(shares_a_shard) {
             return Some(format!(
                 "it cannot reach node {node}, although other nodes can; check the network between the two nodes"
             ));

@@ -136,6 +136,12 @@ impl Cluster {
         if let Some(reason) = self.append_rejection() {
             return (Condition::Unhealthy, reason);
         }
+        if let Some(node) = self.unreachable_meta_leader(member) {
+            let detail = format!(
+                "this node cannot reach the leader of shard 0; check the network between it and node {node}"
+            );
+            return (Condition::Unhealthy, detail);
+        }
         let voters = self.fewest_voters();
         if voters > 1 {
             return (Condition::Ok, format!("every shard has at least {voters} voters"));
@@ -145,6 +151,17 @@ impl Cluster {
         let detail = "only one node is a voter, so `quorum` appends are stored on only one disk until two \
             more nodes have joined";
         (if expects_others { Condition::Degraded } else { Condition::Ok }, detail.to_owned())
+    }
+
+    /// With a replication factor: the node that leads shard 0, or may lead it, if only a broken link keeps this node from it.
+    ///
+    /// A shard without a leader only degrades such a node, because every node would report it. Here the others serve, and this one can't.
+    fn unreachable_meta_leader(&self, member: &Member) -> Option<ReplicaId> {
+        self.local.shards.placement()?;
+        let meta = self.local.shards.meta();
+        let possible =
+            member.roster.leader_of(meta).map_or_else(|| meta.replica_set().voters, |leader| [leader].into());
+        possible.intersection(&member.self_check.broken_links()).next().copied()
     }
 
     fn status_without_health(&self) -> ClusterStatus {
