@@ -38,6 +38,35 @@ impl Cluster {
         self.local.shards.replica_holders().into_iter().filter_map(describe).collect()
     }
 
+    /// Each Kafka listener's setting with the running members that lack it, if other members have it.
+    pub(super) fn missing_kafka_ports(&self) -> Vec<(&'static str, ReplicaId)> {
+        let Some(Member { peers, exchange, .. }) = &self.member else { return Vec::new() };
+        // A node advertises its ports only once it has started, and a corrupt node outside Raft has none.
+        let is_running = |node: &ReplicaId| match peers.status_of(*node) {
+            Some(status) => {
+                status.shards > 0
+                    && status.uptime >= UNREACHABLE_AFTER
+                    && !peers.is_silent_for(*node, UNREACHABLE_AFTER)
+            }
+            None => *node == peers.id() && self.local.uptime() >= UNREACHABLE_AFTER,
+        };
+        let members = self.local.shards.members().replicas;
+        let ports = exchange.kafka.lock().clone();
+        let mut missing = Vec::new();
+        for (setting, is_external) in [("listen.kafka", false), ("listen.kafka_external", true)] {
+            let has_port = |node: &ReplicaId| {
+                ports
+                    .get(node)
+                    .is_some_and(|own| if is_external { own.external.is_some() } else { own.main.is_some() })
+            };
+            if members.iter().any(has_port) {
+                let without = members.iter().filter(|node| !has_port(node) && is_running(node));
+                missing.extend(without.map(|node| (setting, *node)));
+            }
+        }
+        missing
+    }
+
     /// Whether this node is a member that has this `node.zone`.
     pub(crate) fn is_in_zone(&self, zone: &str) -> bool {
         !zone.is_empty() && self.member.is_some() && self.router.zone == zone

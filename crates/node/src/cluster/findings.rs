@@ -26,6 +26,8 @@ pub(super) struct Facts {
     pub(super) clock_jump: Option<Duration>,
     /// Two clocks differ while a voter is unreachable.
     pub(super) clock_disagreement: Option<String>,
+    /// The Kafka listeners that only other nodes have, by node.
+    pub(super) missing_kafka_ports: Vec<(u64, &'static str)>,
 }
 
 fn of_node(code: &'static str, node: u64, what: impl std::fmt::Display) -> Finding {
@@ -115,6 +117,13 @@ pub(super) fn warnings(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
             .clock_jump
             .map(|ahead| of_cluster("log_time_ahead", duramen_replication::time::describe_jump(ahead))),
     );
+    // Not a problem, because a rolling restart that adds or removes the port passes through this state.
+    for (node, setting) in &facts.missing_kafka_ports {
+        let what = format!(
+            " lacks {setting}, which other nodes have, so Kafka clients cannot use the partitions that it leads; set it on every node"
+        );
+        found.push(of_node("kafka_port_missing", *node, what));
+    }
     found.extend(facts.clock_disagreement.iter().map(|message| of_cluster("clocks_disagree", message)));
     found
 }

@@ -85,6 +85,11 @@ impl Cluster {
         if let Some(member) = &self.member {
             facts.expected = member.roster.expected.len();
             facts.departed = member.roster.departed().len();
+            facts.missing_kafka_ports = self
+                .missing_kafka_ports()
+                .into_iter()
+                .map(|(setting, node)| (node.number(), setting))
+                .collect();
             // With a replication factor, `cluster.join` has only seeds, and says nothing about the cluster's size.
             if map.as_ref().is_some_and(|map| status.nodes.len() >= map.factor.into()) {
                 facts.expected = facts.expected.min(status.nodes.len() + facts.departed);
