@@ -20,6 +20,8 @@ use crate::peers::{Fence, ReplicaId};
 
 /// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
 const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The disk space that a checkpoint needs beyond its state: the membership, and whole blocks for the file and its directory.
+const CHECKPOINT_MARGIN_BYTES: u64 = 16 << 10;
 
 /// When a replica last had contact with its leader or its majority.
 #[derive(Debug, Default)]
@@ -210,8 +212,15 @@ impl Shard {
         if let Some(peers) = self.peers.as_ref().filter(|_| is_contradicted) {
             return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
-        // A checkpoint that fails would stop the shard.
-        let _reservation = self.disk_space.reserve(&self.wal, state.encode().len(), Keep::Eighth).await?;
+        // The shard stalls until its checkpoint is written. That needs free space, whereas a reservation also counts preallocated segments.
+        let bytes = state.encode().len();
+        let needed = bytes as u64 + CHECKPOINT_MARGIN_BYTES;
+        let available = self.wal.space().available;
+        if available < needed {
+            self.disk_space.request();
+            return Err(Rejection::NoSpace { needed, available });
+        }
+        let _reservation = self.disk_space.reserve(&self.wal, bytes, Keep::Eighth).await?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(last)), last_membership: membership };
         let snapshot = Snapshot { meta, snapshot: Some(Box::new(state)) };
         Ok(self.raft.install_full_snapshot(vote, snapshot).await?.vote.encode())

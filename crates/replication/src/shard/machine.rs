@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_state::{Applied, ShardState};
 use duramen_telemetry::Metrics;
@@ -22,6 +23,9 @@ use super::marks::Marks;
 use super::outcomes::Outcomes;
 use super::raft::{RaftEntry, RaftLogId, RaftMembership, ShardRaft, entry_id, io_error, log_id, to_log};
 use crate::index::{HotIndex, Row, StreamEnd};
+
+/// The pause before a snapshot's checkpoint is written again to a full disk.
+const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The progress of a shard, which the archiver and the admin endpoints watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -436,7 +440,14 @@ impl RaftStateMachine<ShardRaft> for Machine {
             archived.send_modify(|known| *known = state.end().max(*known));
         }
         self.view.install(*state).map_err(io_error)?;
-        self.checkpoints.save_now(&self.view, &self.membership).await?;
+        // The disk may have filled since the request was admitted. An error would stop the node, so wait as the WAL does.
+        while let Err(error) = self.checkpoints.save_now(&self.view, &self.membership).await {
+            if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+                return Err(error);
+            }
+            self.checkpoint_failed(&error);
+            tokio::time::sleep(FULL_DISK_RETRY_DELAY).await;
+        }
         self.snapshot = Some(meta.clone());
         Ok(())
     }

@@ -21,6 +21,9 @@ pub enum Rejection {
     NoState(Box<dyn std::error::Error + Send + Sync>),
     #[error("shard {shard}: the archive and the leader's Raft log have different entries before {last}")]
     OtherArchivedEntry { shard: ShardId, last: EntryId },
+    #[error("its disk is full: the shard's state needs {needed} bytes, and {available} are free")]
+    #[doc(hidden)]
+    NoSpace { needed: u64, available: u64 },
     /// The request made this node fence itself, with this message.
     #[error("{0}")]
     Fenced(String),
