@@ -4,6 +4,7 @@
 Two of four nodes are declared lost at any time during a move from A to D. They may only be partitioned, and then keep electing, committing
 and archiving. The command may crash and run again at any step. Afterwards the shard gets both survivors as voters, and holds an election.
 Shard 0 is modelled as a register. Dormant or suspect survivors, and the loss of a further node during the recovery, are left out.
+So are the cluster's other nodes, which have no replica of the shard, and therefore need not be running.
 
 The lost nodes never reach the recovery's term here. So each attempt in the code must check that the archive's last term is lower.
 

@@ -1,7 +1,7 @@
 //! `duramenctl cluster recover`: continues the shards that have lost their majority, while the others keep serving (ADR 48).
 //!
 //! 1. The map excludes the lost nodes, and freezes the affected shards.
-//! 2. Every other node applies that, and reports its logs, which can no longer change.
+//! 2. Every other running node applies that, and reports its logs, which can no longer change. [`checks`] says which nodes must run.
 //! 3. The map records the best log of each shard, and a much higher term.
 //! 4. That replica archives an entry of this term, becomes the only voter, and makes the other replicas dormant.
 //! 5. The map ends the freeze, and the planner adds voters.
@@ -9,6 +9,7 @@
 //!
 //! Each step is stored before the next one begins, so a repeated command resumes. `specs/recover.py` has the model.
 
+mod checks;
 mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,7 @@ use crate::placement::{Assignment, Nodes, PlacementMap, Survivor};
 /// How long the command waits for the recovered shards to accept appends.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Each remaining node's replica of each data shard.
+/// Each running node's replica of each data shard.
 type Replicas = BTreeMap<ShardId, Vec<(ReplicaId, InspectedReplica)>>;
 
 /// The last step, which belongs to the layer above.
@@ -49,6 +50,8 @@ pub(crate) struct Repaired {
 pub(crate) struct Recovery<'a> {
     scaling: Scaling<'a>,
     lost: Nodes,
+    /// The other members that responded when the command began, including this node.
+    running: Nodes,
     /// The last archived entry of each shard when the command began.
     archived: BTreeMap<ShardId, EntryId>,
 }
@@ -66,11 +69,14 @@ impl<'a> Recovery<'a> {
         })?;
         let known = &scaling.cluster.local.shards.members().replicas | &map.lost;
         let named = lost.iter().map(|number| find_node(&known, *number)).collect::<Result<Nodes>>()?;
+        let lost = &named | &map.lost;
+        let running = running_nodes(scaling, &map, &lost).await?;
         let archived = scaling.cluster.local.archive()?.cold.last_entries().await?;
-        let recovery = Self { scaling, lost: &named | &map.lost, archived };
-        recovery.check_nodes(&map).await?;
+        let recovery = Self { scaling, lost, running, archived };
         let replicas = recovery.inspect(None).await?;
         let affected = recovery.affected_shards(&map, &replicas)?;
+        recovery.check_absent_nodes(&map, &affected, &replicas)?;
+        recovery.check_archive(&map, &affected, &replicas).await?;
         if affected.is_empty() && (named.is_empty() || !named.is_subset(&map.lost)) {
             return Err(invalid(
                 "no shard has lost its majority with these nodes; remove them with `duramenctl cluster remove`, which loses nothing",
@@ -91,32 +97,64 @@ impl<'a> Recovery<'a> {
         })
     }
 
-    fn remaining(&self) -> Nodes {
-        &self.scaling.cluster.local.shards.members().replicas - &self.lost
+    /// Fails if the recovery needs a member that is neither running nor lost.
+    fn check_absent_nodes(
+        &self,
+        map: &PlacementMap,
+        affected: &BTreeSet<ShardId>,
+        replicas: &Replicas,
+    ) -> Result<()> {
+        let absent = &(&self.scaling.cluster.local.shards.members().replicas - &self.lost) - &self.running;
+        for (id, replicas) in replicas {
+            let needed = match affected.contains(id) {
+                true => checks::possible_holders(map, *id, replicas, &absent),
+                false => checks::missing_voters(&map.shards[id], &self.running, &absent),
+            };
+            if let Some(node) = needed.first() {
+                let message = format!(
+                    "node {node} is unreachable too, and shard {id} needs it; start it, or add it to the lost nodes"
+                );
+                return Err(Error::new(Code::Unavailable, message));
+            }
+        }
+        Ok(())
     }
 
-    /// Fails unless exactly the lost nodes are unreachable. Any other node could have the best log, or later vote with an old one.
-    async fn check_nodes(&self, map: &PlacementMap) -> Result<()> {
+    /// Fails if the archive shows that lost nodes still commit entries. A recovery that has begun continues, because that fences them.
+    async fn check_archive(
+        &self,
+        map: &PlacementMap,
+        affected: &BTreeSet<ShardId>,
+        replicas: &Replicas,
+    ) -> Result<()> {
+        let local = &self.scaling.cluster.local;
         let peers = &self.scaling.member.peers;
-        let mut responding = Nodes::from_iter(self.scaling.member.exchange.run_once().await);
-        responding.insert(peers.id());
-        let mut reached = responding.clone();
-        responding
-            .iter()
-            .filter_map(|node| peers.status_of(*node))
-            .for_each(|status| reached.extend(status.reachable()));
-        if let Some(node) = reached.intersection(&self.lost).find(|node| !map.lost.contains(node)) {
-            return Err(invalid(format!(
-                "node {node} is still running; power it off and wait five seconds, or remove it from the list"
-            )));
+        let now = local.clock.cluster_time();
+        let mut ages = Vec::new();
+        for id in affected.iter().filter(|id| !map.recoveries.contains_key(id)) {
+            let best = replicas[id].iter().filter_map(|(_, replica)| replica.position()).max();
+            let Some(last) = self.archived.get(id).filter(|last| Some((last.term, last.index)) > best) else {
+                continue;
+            };
+            let time = local.archive()?.cold.state_before(*id, last.index.next()).await?.time();
+            ages.push((*id, time));
         }
-        match self.remaining().difference(&responding).next() {
-            Some(node) => Err(Error::new(
-                Code::Unavailable,
-                format!("node {node} is unreachable too; start it, or add it to the lost nodes"),
-            )),
-            None => Ok(()),
+        let elapsed = local.clock.cluster_time().since(now);
+        for (id, time) in ages {
+            let voters = Vec::from_iter(self.lost.iter().filter(|node| map.shards[&id].names(**node)));
+            let were_silent_for = |age| voters.iter().all(|node| peers.is_silent_for(**node, age + elapsed));
+            if let Some(wait) =
+                checks::time_until_stopped(time, now, local.settings.segment_age, were_silent_for)
+            {
+                let message = format!(
+                    "the archive of shard {id} has advanced since its lost voters went silent, so they are only \
+                     partitioned, and may still acknowledge appends; repair the network, or power them off and wait {} s",
+                    wait.as_secs() + 1
+                );
+                return Err(Error::new(Code::Unavailable, message));
+            }
         }
+        Ok(())
     }
 
     async fn inspect(&self, history: Option<HybridTime>) -> Result<Replicas> {
@@ -124,7 +162,7 @@ impl<'a> Recovery<'a> {
             lost: self.lost.iter().map(|node| node.get()).collect(),
             history: history.map(HybridTime::as_micros),
         };
-        let nodes = self.remaining();
+        let nodes = self.running.clone();
         let calls = Vec::from_iter(
             nodes.iter().map(|node| self.scaling.cluster.router.call_node(*node, ShardId::META, &call)),
         );
@@ -174,12 +212,9 @@ impl<'a> Recovery<'a> {
                 continue;
             }
             let replicas = &replicas[id];
-            let last = |replica: &InspectedReplica| {
-                replica.last.map(EntryId::from).map(|last| (last.term, last.index))
-            };
             // If only the archive has the shards, the nodes take them in turn.
             let rotated = replicas.iter().cycle().skip(id.get().into()).take(replicas.len());
-            let (node, _) = rotated.max_by_key(|(_, replica)| last(replica)).expect("this node remains");
+            let (node, _) = rotated.max_by_key(|(_, replica)| replica.position()).expect("this node remains");
             let terms = replicas
                 .iter()
                 .map(|(_, replica)| replica.term)
@@ -200,10 +235,12 @@ impl<'a> Recovery<'a> {
     /// Returns the map after the freeze.
     async fn continue_shards(&self, affected: &BTreeSet<ShardId>) -> Result<PlacementMap> {
         let cluster = self.scaling.cluster;
-        self.scaling.update(|map| self.freeze(map, affected)).await?;
+        let frozen = self.scaling.update(|map| self.freeze(map, affected)).await?;
         let history = (!affected.is_empty())
             .then(|| cluster.local.latest_time().max(cluster.local.history.id().start.next()));
         let replicas = self.inspect(history).await?;
+        // The logs may have changed before the freeze.
+        self.check_absent_nodes(&frozen, affected, &replicas)?;
         let decided = self.scaling.update(|map| self.choose_survivors(map, affected, &replicas)).await?;
         let chosen = decided.recoveries.iter().filter_map(|(id, survivor)| Some((*id, (*survivor)?)));
         let chosen = Vec::from_iter(chosen);
@@ -292,6 +329,23 @@ impl<'a> Recovery<'a> {
         }
         self.scaling.cluster.rescued().await
     }
+}
+
+/// The members that respond, apart from the lost ones. Fails if any of them still reaches a node that is newly declared lost.
+async fn running_nodes(scaling: Scaling<'_>, map: &PlacementMap, lost: &Nodes) -> Result<Nodes> {
+    let peers = &scaling.member.peers;
+    let mut responding = Nodes::from_iter(scaling.member.exchange.run_once().await);
+    responding.insert(peers.id());
+    let mut reached = responding.clone();
+    for status in responding.iter().filter_map(|node| peers.status_of(*node)) {
+        reached.extend(status.reachable());
+    }
+    if let Some(node) = reached.intersection(lost).find(|node| !map.lost.contains(node)) {
+        return Err(invalid(format!(
+            "node {node} is still running; power it off and wait five seconds, or remove it from the list"
+        )));
+    }
+    Ok(&(&responding & &scaling.cluster.local.shards.members().replicas) - lost)
 }
 
 fn report(map: &PlacementMap, lost: &Nodes, mut windows: Vec<WindowStatus>) -> ClusterRecovery {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::{Shard, Takeover};
-use duramen_types::{HybridTime, Term};
+use duramen_types::{EntryId, HybridTime, Index, Term};
 
 use crate::archiving::ArchiveTask;
 use crate::cluster::Cluster;
@@ -46,6 +46,16 @@ pub(in crate::cluster) struct InspectedReplica {
     pub needs_lost_nodes: bool,
     #[prost(bool, tag = "6")]
     pub is_corrupt: bool,
+    /// The voters and learners in its latest membership. Release 0.4.0 reports none.
+    #[prost(uint64, repeated, tag = "7")]
+    pub members: Vec<u64>,
+}
+
+impl InspectedReplica {
+    /// The best log has the highest position.
+    pub(super) fn position(&self) -> Option<(Term, Index)> {
+        self.last.map(EntryId::from).map(|last| (last.term, last.index))
+    }
 }
 
 impl ShardCall for InspectReplicas {
@@ -101,6 +111,7 @@ pub(in crate::cluster) async fn serve_inspection(
             leads: shard.is_leader() && shard.has_recent_contact() && !needs_lost_nodes,
             needs_lost_nodes,
             is_corrupt: member.self_check.unarchived_corruption(shard).is_some(),
+            members: shard.holders().into_iter().map(ReplicaId::get).collect(),
         }
     };
     Ok(Inspection { replicas: replicas.iter().map(inspect).collect() })
