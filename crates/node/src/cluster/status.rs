@@ -134,7 +134,17 @@ impl Cluster {
 
     /// The health check `membership`: whether this node can accept appends, and with how many copies. `None` for a single node.
     pub(crate) fn membership_condition(&self) -> Option<(Condition, String)> {
-        self.member.as_ref().map(|member| self.condition_of(member))
+        let member = self.member.as_ref()?;
+        let (condition, mut detail) = self.condition_of(member);
+        // This doesn't degrade the node, because one failure would then make every node fail its checks.
+        let mut unreachable = self.local.shards.members().replicas;
+        unreachable
+            .retain(|node| *node != self.local.id() && member.peers.is_silent_for(*node, UNREACHABLE_AFTER));
+        if !unreachable.is_empty() {
+            let numbers = Vec::from_iter(unreachable.iter().map(ToString::to_string)).join(", ");
+            detail = format!("{detail}; node {numbers} is unreachable, see `duramenctl cluster status`");
+        }
+        Some((condition, detail))
     }
 
     fn condition_of(&self, member: &Member) -> (Condition, String) {
