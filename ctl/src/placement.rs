@@ -105,8 +105,9 @@ pub fn show(placement: &Value) -> Result<(), CommandError> {
     }
 }
 
-/// Starts a drain, reports its progress on standard error, and returns the placement after it.
+/// Starts a drain, reports its progress on standard error, and returns the placement after it. `--timeout` limits the whole wait.
 pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> {
+    let begun = Instant::now();
     let node = Value::from(number);
     let mut placement = post(to, &format!("nodes/{number}/drain"), &json!({})).await?;
     let (total, _) = shards_of(&placement, &node);
@@ -141,7 +142,8 @@ pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> 
                 STALL_TIMEOUT
             }
         };
-        if last_progress.elapsed() >= STALL_TIMEOUT || last_unblocked.elapsed() >= patience {
+        let is_overdue = to.timeout.is_some_and(|timeout| begun.elapsed() >= timeout);
+        if is_overdue || last_progress.elapsed() >= STALL_TIMEOUT || last_unblocked.elapsed() >= patience {
             let reason = match obstacle {
                 _ if !is_draining => "the drain was cancelled".to_owned(),
                 Some(one) => text(&one["reason"]),
