@@ -26,6 +26,8 @@ pub(super) struct Facts {
     pub(super) clock_jump: Option<Duration>,
     /// Two clocks differ while a voter is unreachable.
     pub(super) clock_disagreement: Option<String>,
+    /// This node, and the cluster's replication factor, if the node's `cluster.replicas` says otherwise.
+    pub(super) unconfigured_factor: Option<(u64, u8)>,
     /// The Kafka listeners that only other nodes have, by node.
     pub(super) missing_kafka_ports: Vec<(u64, &'static str)>,
 }
@@ -117,6 +119,12 @@ pub(super) fn warnings(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
             .clock_jump
             .map(|ahead| of_cluster("log_time_ahead", duramen_replication::time::describe_jump(ahead))),
     );
+    if let Some((node, factor)) = facts.unconfigured_factor {
+        let what = format!(
+            " has another cluster.replicas than the cluster's factor of {factor}, and a restore would use that; set it to {factor} on every node"
+        );
+        found.push(of_node("stale_replicas", node, what));
+    }
     // Not a problem, because a rolling restart that adds or removes the port passes through this state.
     for (node, setting) in &facts.missing_kafka_ports {
         let what = format!(

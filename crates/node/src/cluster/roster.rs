@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use duramen_config::Config;
+use duramen_config::{Config, Replicas};
 use duramen_replication::peers::{KnownPeer, LocalIdentity, Peers, ReplicaId, UNREACHABLE_AFTER};
 use duramen_replication::shard::Shard;
 use duramen_types::ClusterId;
@@ -161,6 +161,8 @@ pub(super) struct Roster {
     peers: Arc<Peers>,
     /// The addresses in `cluster.join`.
     pub(super) expected: Vec<String>,
+    /// `cluster.replicas`.
+    pub(super) configured_replicas: Option<Replicas>,
     /// `cluster.lease`.
     pub(super) lease: Duration,
     pub(super) voter_target: VoterTarget,
@@ -179,6 +181,7 @@ impl Roster {
             local,
             peers,
             expected: join_addresses(config),
+            configured_replicas: config.cluster.replicas,
             lease: config.cluster.lease,
             voter_target,
             stored,

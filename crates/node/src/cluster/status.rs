@@ -94,6 +94,11 @@ impl Cluster {
             if map.as_ref().is_some_and(|map| status.nodes.len() >= map.factor.into()) {
                 facts.expected = facts.expected.min(status.nodes.len() + facts.departed);
             }
+            if let Some((map, configured)) = map.as_ref().zip(member.roster.configured_replicas)
+                && configured.factor() != Some(map.factor)
+            {
+                facts.unconfigured_factor = Some((self.local.number(), map.factor));
+            }
             facts.rejection = self.append_rejection().map(|reason| (self.local.number(), reason));
             let statuses = members.replicas.iter().filter_map(|node| member.peers.status_of(*node));
             let corruption = statuses

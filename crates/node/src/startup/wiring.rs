@@ -232,10 +232,16 @@ fn initial_factor(local: &LocalNode, config: &Config) -> Option<u8> {
     if join_addresses(config).is_empty() || local.shards.placement().is_some() {
         return None;
     }
-    config
-        .cluster
-        .replicas
-        .map_or_else(|| local.shards.stored_placement().map(|map| map.factor), Replicas::factor)
+    let former = local.shards.stored_placement().map(|map| map.factor);
+    let factor = config.cluster.replicas.map_or(former, Replicas::factor);
+    if let Some(former) = former.filter(|former| Some(*former) != factor) {
+        tracing::warn!(
+            former,
+            "cluster.replicas gives the restored cluster another replication factor than it had; to keep the former one, \
+             run `duramenctl cluster set-replicas {former}` once its nodes have joined"
+        );
+    }
+    factor
 }
 
 async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {
