@@ -46,7 +46,18 @@ pub async fn run(to: &Connection, command: &PlacementCommand) -> Result<(), Comm
         }
         PlacementCommand::Recover { lost, yes, plan } => return recover(to, lost, *yes, plan.dry_run).await,
     };
+    let lowers_factor = match command {
+        PlacementCommand::SetReplicas { replicas, .. } => lowers_factor(to, *replicas).await,
+        _ => false,
+    };
     let placement = post(to, &path, &body).await?;
+    if lowers_factor {
+        eprintln!(
+            "warning: a Kafka topic that was created with a higher replication factor will report {0}. Terraform would then \
+             replace it, and delete its records, so set prevent_destroy, and change its replication_factor to {0}",
+            placement["replicas"]
+        );
+    }
     if to.as_json {
         return output::json(&placement);
     }
@@ -61,6 +72,13 @@ pub async fn run(to: &Connection, command: &PlacementCommand) -> Result<(), Comm
         output::line("`duramenctl cluster wait-healthy` waits for these moves")?;
     }
     Ok(())
+}
+
+/// Whether the shards have more than `factor` voters now. The change itself reports any error.
+async fn lowers_factor(to: &Connection, factor: u8) -> bool {
+    let Ok(cluster) = admin::get(to, "/cluster").await else { return false };
+    let voters = items(&cluster["nodes"]).filter(|node| node["voter"] == true).count() as u64;
+    cluster["placement"]["replicas"].as_u64().unwrap_or(voters) > factor.into()
 }
 
 async fn post(to: &Connection, path: &str, body: &Value) -> Result<Value, CommandError> {
