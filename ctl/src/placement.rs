@@ -26,7 +26,11 @@ pub async fn run(to: &Connection, command: &PlacementCommand) -> Result<(), Comm
         PlacementCommand::SetReplicas { replicas, plan } => {
             ("placement/replicas".to_owned(), json!({ "replicas": replicas, "dry_run": plan.dry_run }))
         }
-        PlacementCommand::Drain { node, cancel: false, plan } if !plan.dry_run => {
+        PlacementCommand::Drain { node, whole_zone: true, plan, .. } if plan.dry_run => {
+            (format!("nodes/{}/drain", node.number), json!({ "whole_zone": true, "dry_run": true }))
+        }
+        PlacementCommand::Drain { node, whole_zone: true, .. } => return drain_zone(to, node.number).await,
+        PlacementCommand::Drain { node, cancel: false, plan, .. } if !plan.dry_run => {
             let placement = drain(to, node.number).await?;
             return if to.as_json {
                 output::json(&placement)
@@ -34,7 +38,7 @@ pub async fn run(to: &Connection, command: &PlacementCommand) -> Result<(), Comm
                 output::line(&format!("node {} has no shards left", node.number))
             };
         }
-        PlacementCommand::Drain { node, cancel, plan } => {
+        PlacementCommand::Drain { node, cancel, plan, .. } => {
             (format!("nodes/{}/drain", node.number), json!({ "cancel": cancel, "dry_run": plan.dry_run }))
         }
         PlacementCommand::PauseMoves { duration } => {
@@ -126,8 +130,17 @@ pub fn show(placement: &Value) -> Result<(), CommandError> {
 /// Starts a drain, reports its progress on standard error, and returns the placement after it. `--timeout` limits the whole wait.
 pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> {
     let begun = Instant::now();
+    let placement = post(to, &format!("nodes/{number}/drain"), &json!({})).await?;
+    wait_for_drain(to, number, placement, begun).await
+}
+
+async fn wait_for_drain(
+    to: &Connection,
+    number: u64,
+    mut placement: Value,
+    begun: Instant,
+) -> Result<Value, CommandError> {
     let node = Value::from(number);
-    let mut placement = post(to, &format!("nodes/{number}/drain"), &json!({})).await?;
     let (total, _) = shards_of(&placement, &node);
     let mut fewest = usize::MAX;
     let mut last_progress = Instant::now();
@@ -183,6 +196,24 @@ pub async fn drain(to: &Connection, number: u64) -> Result<Value, CommandError> 
             placement = latest;
         }
     }
+}
+
+/// Drains the zone of a node, and waits for each node in it.
+async fn drain_zone(to: &Connection, number: u64) -> Result<(), CommandError> {
+    let begun = Instant::now();
+    let mut placement = post(to, &format!("nodes/{number}/drain"), &json!({ "whole_zone": true })).await?;
+    let cluster = admin::get(to, "/cluster").await?;
+    let zone = items(&cluster["nodes"]).find(|node| node["node"] == number).map(|node| &node["zone"]);
+    let in_zone = items(&cluster["nodes"]).filter(|node| Some(&node["zone"]) == zone);
+    let numbers = Vec::from_iter(in_zone.filter_map(|node| node["node"].as_u64()));
+    for number in &numbers {
+        placement = wait_for_drain(to, *number, placement, begun).await?;
+    }
+    if to.as_json {
+        return output::json(&placement);
+    }
+    show(&placement)?;
+    output::line(&format!("these nodes have no shards left: {}", list(&json!(numbers))))
 }
 
 async fn recover(

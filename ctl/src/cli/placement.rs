@@ -33,6 +33,9 @@ pub enum PlacementCommand {
         /// End the drain, or an unfinished removal.
         #[arg(long)]
         cancel: bool,
+        /// Drain every node in this node's zone, and relax the zone limit if the other zones need that.
+        #[arg(long, conflicts_with = "cancel")]
+        whole_zone: bool,
         #[command(flatten)]
         plan: DryRun,
     },

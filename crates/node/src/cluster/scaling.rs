@@ -32,6 +32,9 @@ pub enum PlacementChange {
     PauseMoves(Duration),
     /// Measures the load for ten seconds, and swaps busy shards with idle ones.
     RebalanceByLoad,
+    /// Drains every node in the zone of the node with this number, and derives the zone limit from the other nodes.
+    #[doc(hidden)]
+    DrainZone(u64),
 }
 
 pub(super) fn invalid(message: impl Into<String>) -> Error {
@@ -76,6 +79,7 @@ impl Scaling<'_> {
                 PlacementChange::SetReplicas(factor) => set_factor(map, &seen, factor)?,
                 PlacementChange::Drain(number) => set_draining(map, &seen, number, true)?,
                 PlacementChange::CancelDrain(number) => set_draining(map, &seen, number, false)?,
+                PlacementChange::DrainZone(number) => drain_zone(map, &seen, number)?,
                 PlacementChange::PauseMoves(time) if time > MAX_PAUSE => {
                     return Err(invalid("moves can be paused for at most 7 days"));
                 }
@@ -231,12 +235,26 @@ fn set_draining(map: &mut PlacementMap, seen: &Observation, number: u64, is_drai
     }
     let need = match remaining.can_hold(map.factor, map.factor) {
         true => format!(
-            "a zone may have only {} of a shard's {} replicas; first start or add a node in the zone that lacks one",
+            "a zone may have only {} of a shard's {} replicas; first start or add a node in the zone that lacks one, or give \
+             up this node's zone with `duramenctl cluster drain {number} --whole-zone`",
             map.zone_limit, map.factor
         ),
         false => format!("each shard needs {} healthy nodes; first start or add one", map.factor),
     };
     Err(invalid(format!("the other nodes can't take the shards of node {number}, because {need}")))
+}
+
+fn drain_zone(map: &mut PlacementMap, seen: &Observation, number: u64) -> Result<()> {
+    let node = find_node(&seen.nodes.keys().copied().collect(), number)?;
+    let zone = map.zone_of(node).to_owned();
+    if zone.is_empty() {
+        return Err(invalid(format!("node {number} has no node.zone")));
+    }
+    for member in map.nodes.values_mut().filter(|member| member.zone == zone) {
+        member.is_draining = true;
+    }
+    set_factor(map, seen, map.factor)?;
+    set_draining(map, seen, number, true)
 }
 
 fn check_settled(map: &PlacementMap, seen: &Observation) -> Result<()> {

@@ -97,6 +97,7 @@ impl Guard {
         let (action, to) = match change {
             PlacementChange::SetReplicas(factor) => ("set_replicas", Some(factor.into())),
             PlacementChange::Drain(node) => ("drain_node", Some(node)),
+            PlacementChange::DrainZone(node) => ("drain_zone", Some(node)),
             PlacementChange::CancelDrain(node) => ("cancel_drain", Some(node)),
             PlacementChange::PauseMoves(time) => ("pause_moves", Some(time.as_secs())),
             PlacementChange::RebalanceByLoad => ("rebalance", None),

@@ -35,6 +35,7 @@ pub(super) async fn set_replicas(
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Drain {
     cancel: bool,
+    whole_zone: bool,
     dry_run: bool,
 }
 
@@ -47,8 +48,15 @@ pub(super) async fn drain(
     Path(node): Path<u64>,
     JsonBody(request): JsonBody<Drain>,
 ) -> Placement {
-    let change =
-        if request.cancel { PlacementChange::CancelDrain(node) } else { PlacementChange::Drain(node) };
+    let change = match (request.cancel, request.whole_zone) {
+        (false, false) => PlacementChange::Drain(node),
+        (false, true) => PlacementChange::DrainZone(node),
+        (true, false) => PlacementChange::CancelDrain(node),
+        (true, true) => {
+            let message = "`cancel` and `whole_zone` exclude each other; cancel the drain of each node";
+            return Err(duramen_api::Error::new(duramen_api::Code::InvalidArgument, message).into());
+        }
+    };
     Ok(Json(guard.change_placement(change, request.dry_run).await?))
 }
 

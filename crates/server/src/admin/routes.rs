@@ -147,7 +147,11 @@ routes! {
     post "/admin/nodes/{node}/drain" => placement::drain, {
         summary: "Move all shards away from a node, which stays a member.",
         parameters: &[("node", "The node's number, as shown by `/cluster`.", "3")],
-        request: &[("cancel", "boolean, optional", "Let the node have shards again."), DRY_RUN],
+        request: &[
+            ("cancel", "boolean, optional", "Let the node have shards again."),
+            ("whole_zone", "boolean, optional", "Drain every node in the node's zone, and relax the zone limit if the other zones need that."),
+            DRY_RUN,
+        ],
         example_request: "{}",
         response: PLACEMENT,
         errors: &[(Code::InvalidArgument, "The node doesn't exist, the others can't take its shards, or there is no replication factor.")],
