@@ -14,6 +14,8 @@ const MAX_LAG_SECONDS: f64 = 5.0;
 pub(super) struct Facts {
     /// The number of addresses in `cluster.join`.
     pub(super) expected: usize,
+    /// This node's address, if the node is alone and `cluster.join` lacks it, so that no new node finds it.
+    pub(super) unlisted_address: Option<String>,
     /// Nodes that were removed and not replaced.
     pub(super) departed: usize,
     /// A shard's replicas are changing, or differ from those of shard 0.
@@ -55,11 +57,15 @@ pub(super) fn problems(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
     found.extend(status.nodes.iter().flat_map(|node| node_problems(status, node)));
     let members = status.nodes.len();
     if members + facts.departed < facts.expected {
-        let message = format!(
-            "cluster.join lists {} nodes, but the cluster has {members}; start the missing nodes, or \
-             remove them from cluster.join",
-            facts.expected
-        );
+        let advice = match &facts.unlisted_address {
+            Some(address) => format!(
+                "the others can't find this node, because it is not a seed. Add {address} to cluster.join on every \
+                 node, and restart them"
+            ),
+            None => "start the missing nodes, or remove them from cluster.join".to_owned(),
+        };
+        let message =
+            format!("cluster.join lists {} nodes, but the cluster has {members}; {advice}", facts.expected);
         found.push(of_cluster("nodes_missing", message));
     }
     if let Some((node, reason)) = &facts.rejection {

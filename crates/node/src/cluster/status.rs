@@ -85,6 +85,11 @@ impl Cluster {
         if let Some(member) = &self.member {
             facts.expected = member.roster.expected.len();
             facts.departed = member.roster.departed().len();
+            // A node that is listed under another name takes that name as its address in its first status exchange.
+            let address = member.peers.address();
+            if members.replicas.len() == 1 && !member.roster.expected.contains(&address) {
+                facts.unlisted_address = Some(address);
+            }
             facts.missing_kafka_ports = self
                 .missing_kafka_ports()
                 .into_iter()

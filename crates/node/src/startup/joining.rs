@@ -93,8 +93,9 @@ pub(super) async fn join(opener: &Opener<'_>, transport: &dyn Transport) -> Resu
                 },
                 Ok(Some(owner)) => Some(format!(
                     "the archive branch belongs to cluster {}, but none of its nodes responds at these \
-                     addresses; start them, or check cluster.join. If they are lost, see the runbook, \
-                     \"Cluster majority lost\"",
+                     addresses; start them, or check cluster.join. After a restore, cluster.join must list \
+                     the restored node, or if there is none, --branch must name the new branch. If the nodes \
+                     are lost, see the runbook, \"Cluster majority lost\"",
                     owner.cluster
                 )),
                 Err(error) => Some(format!(
