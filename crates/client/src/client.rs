@@ -277,6 +277,15 @@ impl Client {
         Error::from_status(call, effect, &self.shared.endpoint, status)
     }
 
+    /// Whether the only node has rejected the client certificate from the start, so that retries would only delay the error.
+    ///
+    /// A certificate that has worked may be about to be renewed, and another node may trust other CAs while those are being rotated.
+    pub(crate) fn is_misconfigured(&self, error: &Error) -> bool {
+        matches!(error, Error::Unreachable { reason, .. } if duramen_tls::is_certificate_alert(reason))
+            && self.seen() == HybridTime::ZERO
+            && !self.shared.endpoint.contains(',')
+    }
+
     /// Makes a unary call, and retries it if `effect` and the error allow that.
     pub(crate) async fn call<Req, Res, Fut>(
         &self,
@@ -316,6 +325,7 @@ impl Client {
             };
             self.fail_over_from_leader_after(&error, failovers, stream.zip(leader));
             if !error.may_retry(effect)
+                || self.is_misconfigured(&error)
                 || self.throttling().time_spent(&mut since, &error) >= self.options().retry_for
             {
                 return Err(error);

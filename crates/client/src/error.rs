@@ -154,13 +154,6 @@ impl Error {
 
     /// Whether retrying a call with this effect is both safe and useful.
     pub(crate) fn may_retry(&self, effect: Effect) -> bool {
-        // The same node would reject the same certificate again. Another node may trust other CAs while those are being rotated.
-        if let Self::Unreachable { endpoint, reason } = self
-            && !endpoint.contains(',')
-            && duramen_tls::is_certificate_alert(reason)
-        {
-            return false;
-        }
         self.is_retryable() && (effect != Effect::Once || !self.may_have_had_effect())
     }
 

@@ -449,7 +449,10 @@ impl Task {
             .retry_state
             .as_mut()
             .map(|retry_state| throttling.time_spent(&mut retry_state.since, &error));
-        if !error.is_retryable() || spent.unwrap_or_default() >= self.client.options().retry_for {
+        if !error.is_retryable()
+            || self.client.is_misconfigured(&error)
+            || spent.unwrap_or_default() >= self.client.options().retry_for
+        {
             self.give_up(&error);
             return;
         }
