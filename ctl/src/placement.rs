@@ -178,7 +178,7 @@ async fn wait_for_drain(
             let reason = match obstacle {
                 _ if !is_draining => "the drain was cancelled".to_owned(),
                 Some(one) => text(&one["reason"]),
-                None => "the new replicas are still catching up".to_owned(),
+                None => "the new replicas are still catching up, which needs the archive".to_owned(),
             };
             let advice = format!(
                 "leave the node running, and repeat the command; `duramenctl cluster drain {number} --cancel` ends the drain"

@@ -68,8 +68,8 @@ section! {
         /// factor, and a new one uses `all`. It has no effect without `cluster.join`, or on a running cluster, whose factor only
         /// `duramenctl cluster set-replicas` changes.
         replicas: Option<Replicas> = None;
-        /// With a replication factor: how long a node may be unreachable before other nodes take its shards. Use the same value on every
-        /// node.
+        /// With a replication factor: how long a node may be unreachable, or unable to store entries, before other nodes take its shards.
+        /// Use the same value on every node.
         replace_after: Duration = 300 * SECOND, in 10 * SECOND => 7 * 24 * 3600 * SECOND;
         /// The leader lease: how long a shard's leader may be silent before the other nodes start an election. The election takes about the
         /// same time again. A shorter lease gives faster failover, and a longer lease tolerates slow disks, slow networks and busy

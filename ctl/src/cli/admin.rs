@@ -32,8 +32,8 @@ pub enum ClusterCommand {
     /// Wait until one node has caught up.
     ///
     /// The node that the command contacts must be a voter of its shards, and have the entries that each shard's leader last reported.
-    /// Unlike `wait-healthy`, this succeeds while a minority of the nodes is down, so it suits a startup probe. The exit code is 1 if the
-    /// node doesn't catch up in time.
+    /// A new node must also have replaced the former member at its address. Unlike `wait-healthy`, this succeeds while a minority of the
+    /// nodes is down, so it suits a startup probe. The exit code is 1 if the node doesn't catch up in time.
     #[command(after_help = examples!["duramenctl cluster wait-caught-up --wait 5m"])]
     WaitCaughtUp {
         /// Maximum time to wait.

@@ -130,17 +130,18 @@ impl<'a> Recovery<'a> {
         let local = &self.scaling.cluster.local;
         let peers = &self.scaling.member.peers;
         let now = local.clock.cluster_time();
-        let mut ages = Vec::new();
+        let mut last_times = Vec::new();
         for id in affected.iter().filter(|id| !map.recoveries.contains_key(id)) {
             let best = replicas[id].iter().filter_map(|(_, replica)| replica.position()).max();
             let Some(last) = self.archived.get(id).filter(|last| Some((last.term, last.index)) > best) else {
                 continue;
             };
             let time = local.archive()?.cold.state_before(*id, last.index.next()).await?.time();
-            ages.push((*id, time));
+            last_times.push((*id, time));
         }
+        // The archive's end was read at `now`, and loading the states may have taken long.
         let elapsed = local.clock.cluster_time().since(now);
-        for (id, time) in ages {
+        for (id, time) in last_times {
             let voters = Vec::from_iter(self.lost.iter().filter(|node| map.shards[&id].names(**node)));
             let were_silent_for = |age| voters.iter().all(|node| peers.is_silent_for(**node, age + elapsed));
             if let Some(wait) =
