@@ -111,8 +111,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     ),
 ];
 
-/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs`, `tables/service.rs`, `tests/kafka/test_placement.py` or
-/// `tests/kafka/test_mirror.py`.
+/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs`, `tables/service.rs`, or by `test_membership.py`,
+/// `test_placement.py` or `test_mirror.py` in `tests/kafka`.
 const RUN_BY_OTHER_TESTS: &[(&str, &str)] = &[
     (RUNBOOK, "Mirror behind"),
     (RUNBOOK, "Mirror change pending"),
