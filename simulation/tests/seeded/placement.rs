@@ -1,6 +1,7 @@
 //! Placement simulation: four to nine nodes join, drain, fail and are lost, while clients append to every shard through any node.
 
 mod cases;
+mod faulty_nodes;
 pub mod site;
 mod spanning;
 pub mod steps;

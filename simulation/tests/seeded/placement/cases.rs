@@ -13,18 +13,23 @@ use duramen_types::Acknowledgement;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 
+use super::faulty_nodes;
 use super::site::{REPLACE_AFTER, Shape, Site, shards_by_node};
 use super::steps::recover;
 use super::workload::{append_request, partition, read_all, read_request, values_of};
 
 type Case = (&'static str, fn() -> Result<String>);
 
-pub const ALL: [Case; 6] = [
+pub const ALL: [Case; 10] = [
     ("sessions keep their order while their shard leaves and returns", sessions_follow_a_shard),
     ("a replaced node rescues its provisional records", replaced_node_rescues),
     ("a move waits for the store, and says so", move_waits_for_the_store),
     ("an interrupted recovery fences partitioned nodes", interrupted_recovery),
     ("a removed node in cluster.join is no problem", outdated_join_list),
+    ("shard 0 moves to a leader that reaches its learner", faulty_nodes::learner_is_cut_off),
+    ("the WAL is purged while a follower is frozen", faulty_nodes::follower_is_frozen),
+    ("a move to a full disk stops no node", faulty_nodes::receiver_has_a_full_disk),
+    ("a recovery waits until the lost nodes have stopped archiving", faulty_nodes::lost_nodes_still_archive),
     ("fifty nodes survive the loss of a zone", fifty_nodes),
 ];
 
@@ -41,7 +46,7 @@ fn leader(site: &Site) -> Result<(usize, Node)> {
     Ok((at, machines[at].node().context("the node has stopped")?))
 }
 
-fn finish(site: &mut Site) -> Result<String> {
+pub fn finish(site: &mut Site) -> Result<String> {
     Ok(format!("{} records", site.check_end()?))
 }
 
