@@ -1,6 +1,6 @@
 //! Client certificates in the Rust client and `duramenctl`. `tests/kafka/test_identities.py` has expiry, clusters and restores.
 
-use duramen_tests::{Authority, has_tools};
+use duramen_tests::{Authority, Deadline, has_tools};
 
 use super::identities::{Site, request};
 use super::*;
@@ -52,8 +52,10 @@ fn context_presents_its_certificate_and_a_foreign_one_is_explained() -> Result<(
     ensure!(ctl.clone().line("token whoami --context own").succeed()?.contains("shop-uri"));
     ctl.clone().line("stream list --context own").succeed()?;
     // Exit code 1 says that nothing has changed.
-    for command in ["token whoami", "snapshot", "stream list", "stream create s"] {
-        ctl.clone().line(command).line("--context foreign --timeout 6s").fail(1, &["client certificate"])?;
+    for command in ["token whoami", "snapshot", "stream list", "stream create s", "read s"] {
+        let retries = Deadline::after_secs(20);
+        ctl.clone().line(command).line("--context foreign").fail(1, &["client certificate"])?;
+        ensure!(!retries.has_passed(), "{command} has retried");
     }
     Ok(())
 }
