@@ -510,7 +510,10 @@ impl Reader {
             backoff: retry::backoff(self.client.clock()).build(),
         });
         let throttling = self.client.throttling();
-        if !error.is_retryable() || throttling.time_spent(since, &error) >= retry_for {
+        if !error.is_retryable()
+            || self.client.is_misconfigured(&error)
+            || throttling.time_spent(since, &error) >= retry_for
+        {
             self.finish();
             return Err(error);
         }
