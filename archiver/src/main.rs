@@ -1,5 +1,8 @@
 //! The `duramen-archiver` binary: archives a stopped node, deletes orphaned and expired segments, moves an archive and manages its keys.
 
+#[macro_use(eprint, eprintln)]
+extern crate duramen_text;
+
 mod cli;
 mod copy;
 mod erase;
@@ -42,6 +45,8 @@ fn main() -> ExitCode {
     tracing_subscriber::fmt()
         .with_env_filter(format!("warn,{LOG_DIRECTIVES}"))
         .with_writer(std::io::stderr)
+        // Reporting a failed write would panic on a closed standard error.
+        .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal())
         .init();
     let done = match cli.command {

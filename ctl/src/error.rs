@@ -111,11 +111,14 @@ impl CommandError {
         Self { exit, ..Self::failed("", "", "") }
     }
 
-    /// Converts an error from writing the output. A broken pipe, as caused by `head`, exits silently with code 0.
+    /// Converts an error from printing records. If their reader has closed the pipe, as `head` does, the command exits silently with
+    /// code 0. So only a command that neither changes nor checks anything may use it.
+    pub fn record_output(error: &io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe { Self::exit_only(0) } else { Self::output(error) }
+    }
+
+    /// Converts an error from writing the output.
     pub fn output(error: &io::Error) -> Self {
-        if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self::exit_only(0);
-        }
         Self::failed(
             "output",
             format!("can't write the output: {error}"),

@@ -1,5 +1,8 @@
 //! `duramenctl`, the command-line client for a node's client port and admin port.
 
+#[macro_use(eprint, eprintln)]
+extern crate duramen_text;
+
 mod access;
 mod admin;
 mod append;

@@ -17,9 +17,26 @@ pub fn json(value: &Value) -> Result<(), CommandError> {
     line(&value.to_string())
 }
 
-/// Prints a line.
+/// Prints a line. A closed pipe is ignored, so that the command finishes its work and exits with its true code.
 pub fn line(text: &str) -> Result<(), CommandError> {
-    writeln!(io::stdout().lock(), "{text}").map_err(|error| CommandError::output(&error))
+    match write_line(text) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CommandError::output(&error)),
+        _ => Ok(()),
+    }
+}
+
+/// Prints one record of a read, which a closed pipe ends.
+pub fn record(text: &str) -> Result<(), CommandError> {
+    write_line(text).map_err(|error| CommandError::record_output(&error))
+}
+
+/// Prints a line with the only copy of a secret, so a closed pipe is an error.
+pub fn secret(text: &str) -> Result<(), CommandError> {
+    write_line(text).map_err(|error| CommandError::output(&error))
+}
+
+fn write_line(text: &str) -> io::Result<()> {
+    writeln!(io::stdout().lock(), "{text}")
 }
 
 /// Prints rows under their headings.

@@ -268,9 +268,9 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
                 ReadFormat::Value => write_value(&mut out, record.value, is_terminal),
                 ReadFormat::Json => jsonl::write_ref(&mut out, &record),
             };
-            written.map_err(|error| CommandError::output(&error))?;
+            written.map_err(|error| CommandError::record_output(&error))?;
         }
-        out.flush().map_err(|error| CommandError::output(&error))?;
+        out.flush().map_err(|error| CommandError::record_output(&error))?;
     }
     Ok(())
 }

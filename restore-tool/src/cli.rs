@@ -74,6 +74,8 @@ pub(crate) fn run() -> ExitCode {
     tracing_subscriber::fmt()
         .with_env_filter(format!("warn,{LOG_DIRECTIVES}"))
         .with_writer(std::io::stderr)
+        // Reporting a failed write would panic on a closed standard error.
+        .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal())
         .init();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

@@ -1,5 +1,8 @@
 //! The `duramen` binary as a library: its command line and demo, and what a program needs to embed a node.
 
+#[macro_use(eprint, eprintln)]
+extern crate duramen_text;
+
 pub mod cli;
 mod cloudwatch;
 mod demo;

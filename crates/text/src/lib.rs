@@ -6,5 +6,6 @@ pub mod key_location;
 #[cfg(feature = "progress")]
 pub mod progress;
 pub mod shell;
+mod standard_error;
 pub mod variables;
 pub mod when;

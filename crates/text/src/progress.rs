@@ -51,7 +51,7 @@ impl ProgressDisplay {
             }
         } else if now.saturating_sub(counts.printed) >= LINE_INTERVAL {
             counts.printed = now;
-            eprintln!("{}: {}", self.what, counts.text(now));
+            crate::eprintln!("{}: {}", self.what, counts.text(now));
         }
     }
 

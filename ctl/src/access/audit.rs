@@ -60,7 +60,7 @@ pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result
             serde_json::from_slice(&read.record.value.unwrap_or_default()).unwrap_or_default();
         if filters.iter().all(|(name, wanted)| wanted.as_ref().is_none_or(|wanted| entry[name] == *wanted)) {
             entry["offset"] = read.offset.get().into();
-            output::line(&if to.as_json { entry.to_string() } else { line(&entry) })?;
+            output::record(&if to.as_json { entry.to_string() } else { line(&entry) })?;
         }
     }
     Ok(())

@@ -52,7 +52,7 @@ pub fn print_found(records: &[FoundRecord], format: ReadFormat, is_placed: bool)
         .iter()
         .try_for_each(write)
         .and_then(|()| out.flush())
-        .map_err(|error| CommandError::output(&error))
+        .map_err(|error| CommandError::record_output(&error))
 }
 
 /// The decoded text, or else the bytes with any reason.

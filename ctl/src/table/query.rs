@@ -24,8 +24,8 @@ pub async fn get(file: TableFile<'_>, args: &QueryArgs, key: &OsStr) -> Result<(
             if !file.to.as_json {
                 eprint!("partition {}, offset {}: ", row.partition, row.offset);
             }
-            write_row(&mut io::stderr(), row, file.to.as_json)
-                .map_err(|error| CommandError::output(&error))?;
+            // A closed standard error must not replace the error below.
+            let _ = write_row(&mut io::stderr(), row, file.to.as_json);
         }
     }
     let row = file.explain(found)?.ok_or_else(|| {
@@ -37,7 +37,7 @@ pub async fn get(file: TableFile<'_>, args: &QueryArgs, key: &OsStr) -> Result<(
         true => write_row(&mut io::stdout(), &row, true),
         false => write_value(&mut io::stdout(), Some(&row.value), io::stdout().is_terminal()),
     };
-    written.map_err(|error| CommandError::output(&error))
+    written.map_err(|error| CommandError::record_output(&error))
 }
 
 pub async fn scan(
@@ -57,7 +57,10 @@ pub async fn scan(
             result => ControlFlow::Break(result),
         }
     });
-    file.explain(stopped)?.transpose().and_then(|_| out.flush()).map_err(|error| CommandError::output(&error))
+    file.explain(stopped)?
+        .transpose()
+        .and_then(|_| out.flush())
+        .map_err(|error| CommandError::record_output(&error))
 }
 
 /// Opens the table, and either applies the new records or says how old the table is.

@@ -1,4 +1,4 @@
-//! Behaviour that all four binaries share: version, help with exit codes, completions, and a quiet exit on a closed pipe.
+//! Behaviour that all four binaries share: version, help with exit codes, completions, and true exit codes with a closed pipe.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::PathBuf;
@@ -130,6 +130,55 @@ fn closed_output_pipe_is_not_a_failure() -> Result<()> {
     ] {
         let (code, stderr) = first_line_only(Command::new(program).args(&arguments))?;
         ensure!(code == Some(0) && !stderr.contains("panicked"), "{arguments:?}: {code:?} {stderr}");
+    }
+    Ok(())
+}
+
+/// Runs a command whose two outputs are a pipe without a reader, and returns its exit code.
+fn exit_code_without_reader(command: &mut Command) -> Result<Option<i32>> {
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+    Ok(command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).status()?.code())
+}
+
+#[test]
+fn closed_pipe_cancels_no_change_and_hides_no_failure() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path().join("archive");
+    let settings = NodeSettings::in_directory(&directory.path().join("node")).archive_in_directory(&archive);
+    let node = settings.start()?;
+    let programs = programs()?;
+    let ctl = |line: &str| {
+        let mut command = Command::new(&programs.duramenctl);
+        command.env("DURAMEN_ENDPOINT", node.client_url()).env("DURAMEN_ADMIN", node.admin_url());
+        exit_code_without_reader(command.args(line.split(' ')))
+    };
+    Tool::ctl(&node)?.line("append orders").input("good\n").succeed()?;
+    ensure!(ctl("restore-point create good")? == Some(0));
+    Tool::ctl(&node)?.line("append orders").input("bad\n").succeed()?;
+
+    ensure!(ctl("stream restore orders --restore-point good --revert --yes")? == Some(0));
+    ensure!(Tool::ctl(&node)?.line("read orders --format value").succeed()? == "good\n");
+    ensure!(ctl("cluster erasure --before now")? == Some(1));
+    ensure!(ctl("token create lost --allow read")? == Some(1), "nobody has received the secret");
+    Ok(())
+}
+
+#[test]
+fn closed_standard_error_leaves_the_exit_code_unchanged() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let programs = programs()?;
+    for (program, line) in [
+        (&programs.duramen, "serve --config missing.toml"),
+        (&programs.duramenctl, "read orders --from nowhere"),
+        (&programs.duramen_restore, "list --archive ./missing"),
+        (&programs.duramen_archiver, "key list"),
+    ] {
+        let mut command = Command::new(program);
+        command.args(line.split(' ')).current_dir(&directory).env_clear();
+        let expected = command.output()?.status.code();
+        let code = exit_code_without_reader(&mut command)?;
+        ensure!(code == expected && code != Some(0), "{line}: {code:?} instead of {expected:?}");
     }
     Ok(())
 }

@@ -131,7 +131,7 @@ async fn create_with_secret(to: &Connection, args: &CreateArgs, mut new: Value) 
     if to.as_json {
         token["token"] = shown.into();
         token["secret_is_new"] = is_new.into();
-        return output::json(&token);
+        return if shown.is_some() { print_secret(&token.to_string()) } else { output::json(&token) };
     }
     eprintln!("{}", summary(&token));
     match args.out.as_deref().map(Path::display) {
@@ -139,7 +139,12 @@ async fn create_with_secret(to: &Connection, args: &CreateArgs, mut new: Value) 
         Some(file) => eprintln!("registered the existing token from {file}"),
         None => {}
     }
-    shown.map_or(Ok(()), output::line)
+    shown.map_or(Ok(()), print_secret)
+}
+
+fn print_secret(line: &str) -> Result<(), CommandError> {
+    let advice = "the token exists, but its secret is lost; revoke it, and create another one";
+    output::secret(line).map_err(|error| error.with_advice(advice.to_owned()))
 }
 
 pub fn generate_secret() -> Result<Secret, CommandError> {
