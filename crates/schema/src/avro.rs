@@ -1,5 +1,7 @@
 //! Avro. The text has plain values for most unions and for decimals, unlike Avro's own JSON encoding.
 
+mod bundle;
+
 use std::collections::BTreeMap;
 use std::sync::Once;
 
@@ -26,12 +28,11 @@ impl AvroSchema {
     pub(crate) fn parse(source: &Source) -> Result<Self, Error> {
         static SETUP: Once = Once::new();
         SETUP.call_once(set_up_library);
-        let references: Vec<_> =
-            source.references.iter().map(|(_, text)| relaxed(text)).collect::<Result<_, _>>()?;
-        let (root, mut all) =
-            Schema::parse_str_with_list(&relaxed(&source.text)?, references).map_err(Error::schema)?;
-        all.push(root);
-        Ok(Self(all))
+        let texts = source.references.iter().map(|(_, text)| text).chain([&source.text]);
+        match Schema::parse_str(&bundle::of(texts)?.to_string()).map_err(Error::schema)? {
+            Schema::Record(bundle) => Ok(Self(bundle.fields.into_iter().map(|field| field.schema).collect())),
+            _ => Err(Error::schema("it is malformed")),
+        }
     }
 
     pub(crate) fn decode(&self, body: &[u8]) -> Result<Text, Error> {
@@ -55,26 +56,6 @@ impl AvroSchema {
         }
         json::write("avro", &Datum { value: &value, schema, names: resolved.get_names() })
     }
-}
-
-/// Removes what only makes the library stricter than the writers: defaults, and the logical types of strings, such as `uuid`.
-fn relaxed(text: &str) -> Result<String, Error> {
-    let mut schema: serde_json::Value = serde_json::from_str(text).map_err(Error::schema)?;
-    let mut pending = vec![&mut schema];
-    while let Some(part) = pending.pop() {
-        match part {
-            serde_json::Value::Object(members) => {
-                members.remove("default");
-                if members.get("type").is_some_and(|kind| kind == "string") {
-                    members.remove("logicalType");
-                }
-                pending.extend(members.values_mut());
-            }
-            serde_json::Value::Array(items) => pending.extend(items),
-            _ => {}
-        }
-    }
-    Ok(schema.to_string())
 }
 
 /// These settings are global. An embedding program that has made its own keeps them.

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use url::Url;
 
 use crate::Error;
+use crate::framing::SchemaKey;
 use crate::schema::Source;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,9 +87,9 @@ impl Client {
         build().map_err(unreachable)
     }
 
-    pub(crate) fn download(&self, id: u32) -> Result<Source, Error> {
-        let Document { schema, kind, references, .. } =
-            self.get(&["schemas", "ids", &id.to_string()], None)?;
+    pub(crate) fn download(&self, key: SchemaKey) -> Result<Source, Error> {
+        let (collection, name) = key.path();
+        let Document { schema, kind, references, .. } = self.get(&["schemas", collection, &name], None)?;
         let kind = kind.unwrap_or_else(|| "AVRO".to_owned());
         let mut source = Source { kind, text: schema.unwrap_or_default(), references: Vec::new() };
         if source.kind != "JSON" {

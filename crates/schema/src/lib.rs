@@ -1,10 +1,12 @@
-//! Turns keys and values that have the prefix of a Schema Registry into JSON text (ADR 44).
+//! Turns keys and values that name a schema of a Schema Registry into JSON text (ADR 44).
 //!
-//! The prefix is a zero byte and a big-endian schema id. Decoding blocks, both on the CPU and on the registry.
+//! They do that in a header, or with a prefix of a zero byte and a big-endian schema id. Decoding blocks, both on the CPU and on the
+//! registry.
 
 mod avro;
 mod client;
 mod error;
+mod framing;
 mod json;
 mod protobuf;
 mod registry;
@@ -14,6 +16,7 @@ mod tests;
 
 pub use self::client::RegistryOptions;
 pub use self::error::Error;
+pub use self::framing::Framed;
 pub use self::registry::{Decoder, Registry};
 
 /// A decoded key or value.

@@ -1,5 +1,6 @@
 //! Protobuf. A body starts with the indexes that select its message type in the schema's file.
 
+mod common_types;
 mod text;
 
 use std::collections::BTreeMap;
@@ -12,24 +13,6 @@ use crate::schema::Source;
 use crate::{Error, Text, json};
 
 const ROOT_FILE: &str = "registered schema";
-
-/// The file, name and fields of common types that a schema may import without a reference. The fields are numbered from 1.
-const IMPLICIT_TYPES: [(&str, &str, &[&str]); 6] = [
-    (
-        "confluent/type/decimal.proto",
-        "confluent.type.Decimal",
-        &["bytes value", "uint32 precision", "int32 scale"],
-    ),
-    ("google/type/date.proto", "google.type.Date", &["int32 year", "int32 month", "int32 day"]),
-    ("google/type/decimal.proto", "google.type.Decimal", &["string value"]),
-    ("google/type/latlng.proto", "google.type.LatLng", &["double latitude", "double longitude"]),
-    ("google/type/money.proto", "google.type.Money", &["string currency_code", "int64 units", "int32 nanos"]),
-    (
-        "google/type/timeofday.proto",
-        "google.type.TimeOfDay",
-        &["int32 hours", "int32 minutes", "int32 seconds", "int32 nanos"],
-    ),
-];
 
 #[derive(Debug)]
 pub(crate) struct ProtobufSchema {
@@ -45,11 +28,15 @@ impl ProtobufSchema {
         files.insert(ROOT_FILE.to_owned(), source.text);
         let mut compiler = Compiler::with_file_resolver(Files(files));
         let pool = compiler.open_file(ROOT_FILE).map_err(Error::schema)?.descriptor_pool();
-        Ok(Self {
-            file: pool.get_file_by_name(ROOT_FILE).expect("it was just compiled"),
-
-            declares_map_entries,
-        })
+        let mut file = pool.get_file_by_name(ROOT_FILE).expect("it was just compiled");
+        // A file without messages stands for the one that it imports publicly.
+        let imported = file.public_dependencies().next();
+        if let Some(imported) = imported
+            && file.messages().len() == 0
+        {
+            file = imported;
+        }
+        Ok(Self { file, declares_map_entries })
     }
 
     pub(crate) fn decode(&self, mut body: &[u8]) -> Result<Text, Error> {
@@ -83,7 +70,7 @@ impl FileResolver for Files {
             return Ok(standard);
         }
         // A missing file may have declared only options. Otherwise the error names the missing type.
-        let text = self.0.get(name).cloned().or_else(|| implicit_file(name)).unwrap_or_default();
+        let text = self.0.get(name).cloned().or_else(|| common_types::file(name)).unwrap_or_default();
         let mut file = File::from_source(name, &text)?.file_descriptor_proto().clone();
         // Custom options don't affect decoding, and registries accept some that are not declared.
         file.options = None;
@@ -109,12 +96,4 @@ impl FileResolver for Files {
 
 fn is_standard(option: &prost_reflect::prost_types::UninterpretedOption) -> bool {
     option.aggregate_value.is_none() && option.name.iter().all(|part| !part.is_extension)
-}
-
-fn implicit_file(name: &str) -> Option<String> {
-    let (_, full_name, fields) = IMPLICIT_TYPES.iter().find(|(file, ..)| *file == name)?;
-    let (package, message) = full_name.rsplit_once('.')?;
-    let fields =
-        Vec::from_iter(fields.iter().zip(1..).map(|(field, number)| format!("{field} = {number};"))).concat();
-    Some(format!("syntax = 'proto3'; package {package}; message {message} {{ {fields} }}"))
 }

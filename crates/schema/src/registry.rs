@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::client::{Client, RegistryOptions};
+use crate::framing::{Framed, SchemaKey};
 use crate::schema::Schema;
 use crate::{Error, Text, json};
 
@@ -41,19 +42,19 @@ pub struct Registry {
     options: RegistryOptions,
     runtime: Handle,
     connection: Mutex<Connection>,
-    cache: Cache<u32, Entry>,
+    cache: Cache<SchemaKey, Entry>,
 }
 
 impl Registry {
     /// Requests run on `runtime`, so decoders must run outside its worker threads.
     pub fn new(options: RegistryOptions, runtime: Handle) -> Self {
-        let weight = |_: &u32, entry: &Entry| ENTRY_BYTES + entry.bytes;
+        let weight = |_: &SchemaKey, entry: &Entry| ENTRY_BYTES + entry.bytes;
         let cache = CacheBuilder::new(CACHE_BYTES).with_shards(1).with_weighter(weight).build();
         Self { options, runtime, connection: Mutex::new(Connection::Closed(Instant::now())), cache }
     }
 
     /// Downloads a schema. If the registry fails, the `expired` entry stays in use.
-    fn load(&self, id: u32, expired: Option<Entry>) -> Entry {
+    fn load(&self, id: SchemaKey, expired: Option<Entry>) -> Entry {
         let connection = self.connection.lock().clone();
         let client = match connection {
             Connection::Closed(expires) if Instant::now() < expires => {
@@ -106,19 +107,35 @@ impl Decoder {
 
     /// Decodes the result of [`split_prefix`](crate::split_prefix).
     pub fn decode(&mut self, id: u32, body: &[u8]) -> Result<Text, Error> {
-        self.schema(id)?.decode(body)
+        self.decode_framed(Framed::new(id, body))
     }
 
     /// Like [`Self::decode`], but accepts a JSON object if the registry can't say what its schema is.
     pub fn decode_leniently(&mut self, id: u32, body: &[u8]) -> Result<Text, Error> {
-        self.decode(id, body).or_else(|error| match error {
+        self.decode_framed_leniently(Framed::new(id, body))
+    }
+
+    #[doc(hidden)]
+    pub fn decode_framed(&mut self, Framed { schema, indexes, body }: Framed<'_>) -> Result<Text, Error> {
+        let schema = self.schema(schema)?;
+        if indexes.is_empty() || !matches!(*schema, Schema::Protobuf(_)) {
+            return schema.decode(body);
+        }
+        schema.decode(&[indexes, body].concat())
+    }
+
+    /// The counterpart of [`Self::decode_leniently`].
+    #[doc(hidden)]
+    pub fn decode_framed_leniently(&mut self, framed: Framed<'_>) -> Result<Text, Error> {
+        let body = framed.body;
+        self.decode_framed(framed).or_else(|error| match error {
             Error::InvalidData(_) | Error::UnknownSchema | Error::TooLarge => Err(error),
             _ if body.starts_with(b"{") => json::decode(body).or(Err(error)),
             _ => Err(error),
         })
     }
 
-    fn schema(&mut self, id: u32) -> Result<Arc<Schema>, Error> {
+    fn schema(&mut self, id: SchemaKey) -> Result<Arc<Schema>, Error> {
         let registry = self.registry.as_ref().ok_or(Error::NoRegistry)?;
         let now = Instant::now();
         match registry.cache.get(&id).map(|cached| cached.value().clone()) {

@@ -1,8 +1,13 @@
 use crate::schema::{Schema, Source};
-use crate::{Decoder, Error, split_prefix};
+use crate::{Decoder, Error, Framed, split_prefix};
 
 fn decode(kind: &str, text: &str, body: &[u8]) -> Result<String, Error> {
-    let source = Source { kind: kind.to_owned(), text: text.to_owned(), references: Vec::new() };
+    decode_with(kind, text, &[], body)
+}
+
+fn decode_with(kind: &str, text: &str, references: &[(&str, &str)], body: &[u8]) -> Result<String, Error> {
+    let references = references.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
+    let source = Source { kind: kind.to_owned(), text: text.to_owned(), references };
     Ok(Schema::parse(source)?.decode(body)?.json)
 }
 
@@ -138,4 +143,67 @@ fn protobuf_rejects_missing_fields_and_malformed_maps() {
     ));
     let schema = "message A { repeated E e = 1; message E { option map_entry = true; } }";
     assert!(matches!(decode("PROTOBUF", schema, b"\0\x0a\0"), Err(Error::InvalidSchema(_))));
+}
+
+#[test]
+fn header_names_a_schema_by_its_id_or_guid() {
+    let guid = [&[1][..], &Vec::from_iter(0..16), b"\x02\x04"].concat();
+    let framed = Framed::by_header(&guid, b"x").unwrap();
+    assert_eq!(framed.schema.path(), ("guids", "00010203-0405-0607-0809-0a0b0c0d0e0f".to_owned()));
+    assert_eq!((framed.schema_id(), framed.indexes), (None, &b"\x02\x04"[..]));
+    assert_eq!(Framed::by_header(b"\0\0\0\0\x07", b"x").unwrap().schema_id(), Some(7));
+    assert_eq!(Framed::by_header(&guid[..16], b"x"), None);
+}
+
+#[test]
+fn avro_ignores_attributes_that_decoding_does_not_need() {
+    let schema = r#"{"type":"error","name":"E","doc":null,"fields":[
+        {"name":"a","type":"int","aliases":["b"],"doc":null},{"name":"b","type":"int"}]}"#;
+    assert_eq!(decode("AVRO", schema, b"\x02\x04").as_deref(), Ok(r#"{"a":1,"b":2}"#));
+}
+
+#[test]
+fn avro_references_may_repeat_a_definition() {
+    for namespace in ["", "shop"] {
+        let event = |name: &str, kind: &str| {
+            let meta =
+                format!(r#"{{"type":"record","name":"Meta","fields":[{{"name":"v","type":"{kind}"}}]}}"#);
+            format!(
+                r#"{{"type":"record","name":"{name}","namespace":"{namespace}","fields":[{{"name":"meta","type":{meta}}}]}}"#
+            )
+        };
+        let (created, paid) = (event("Created", "int"), event("Paid", "int"));
+        let root = format!(r#"["null","{namespace}.Paid"]"#);
+        let references = [("a", created.as_str()), ("b", &paid), ("again", &paid)];
+        assert_eq!(
+            decode_with("AVRO", &root, &references, b"\x02\x02").as_deref(),
+            Ok(r#"{"meta":{"v":1}}"#)
+        );
+        let conflicting = [("a", created.as_str()), ("b", &event("Paid", "string"))];
+        assert!(matches!(decode_with("AVRO", &root, &conflicting, b"\x02\0"), Err(Error::InvalidSchema(_))));
+    }
+}
+
+#[test]
+fn protobuf_knows_the_common_google_types() {
+    let types = "calendar_period:CalendarPeriod color:Color date:Date datetime:DateTime dayofweek:DayOfWeek decimal:Decimal expr:Expr \
+        fraction:Fraction interval:Interval latlng:LatLng localized_text:LocalizedText money:Money month:Month phone_number:PhoneNumber \
+        postal_address:PostalAddress quaternion:Quaternion timeofday:TimeOfDay";
+    let schema = |file: &str, name: &str| {
+        format!("import 'google/type/{file}.proto'; message A {{ optional google.type.{name} f = 1; }}")
+    };
+    for (file, name) in types.split(' ').filter_map(|pair| pair.split_once(':')) {
+        assert_eq!(decode("PROTOBUF", &schema(file, name), b"\0").as_deref(), Ok("{}"), "{file}");
+    }
+    assert_eq!(
+        decode("PROTOBUF", &schema("month", "Month"), b"\0\x08\x0c").as_deref(),
+        Ok(r#"{"f":"DECEMBER"}"#)
+    );
+}
+
+#[test]
+fn protobuf_file_without_messages_uses_its_public_import() {
+    let references = [("a.proto", "syntax = 'proto3'; message A { int32 a = 1; }")];
+    let schema = "syntax = 'proto3'; import public 'a.proto';";
+    assert_eq!(decode_with("PROTOBUF", schema, &references, b"\0\x08\x01").as_deref(), Ok(r#"{"a":1}"#));
 }
