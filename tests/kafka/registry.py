@@ -7,8 +7,10 @@ from base64 import b64encode
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Self
+from uuid import UUID
 
 AVRO, PROTOBUF, JSON, STRING, UNKNOWN = range(1, 6)
+GUID = UUID(int=0xABC)
 
 
 def avro_record(name: str, /, **fields: str) -> str:
@@ -30,6 +32,7 @@ DOCUMENTS = {
         "references": references("shop/price.proto"),
     },
     "/subjects/shop%2Fprice.proto/versions/1": {"schema": 'syntax = "proto3"; message Price { int64 cents = 1; }'},
+    f"/schemas/guids/{GUID}": {"schemaType": "PROTOBUF", "schema": 'syntax = "proto3"; message A {} message B { int64 cents = 1; }'},
     f"/schemas/ids/{JSON}": {"schemaType": "JSON", "schema": "{}"},
     f"/schemas/ids/{STRING}": {"schema": '"string"'},
 }

@@ -6,9 +6,10 @@ from base64 import b64encode
 
 import pytest
 import trustme
+from librdkafka import new_producer
 from node import Node
-from processes import CommandError, wait_for
-from registry import AVRO, JSON, PROTOBUF, STRING, UNKNOWN, Registry, avro_order, framed
+from processes import DEADLINE_SECONDS, CommandError, wait_for
+from registry import AVRO, GUID, JSON, PROTOBUF, STRING, UNKNOWN, Registry, avro_order, framed
 
 GOOD = [
     {"partition": 7, "key": framed(STRING, b"\x06ada"), "value": avro_order("lamp\x1b[2J\x9b", 7)},
@@ -141,3 +142,27 @@ def test_integer_keys_cause_few_registry_requests(tmp_path):
         )
         assert (partitions(node, "mixed", "--decode", f"--key={10**12}"), registry.requests) == ([], [])
         assert partitions(node, "mixed", "--decode", "--key=ab") == [0]
+
+
+def test_headers_can_name_the_schemas(node):
+    def named(guid):
+        return [("__key_schema_id", b"\0" + STRING.to_bytes(4)), ("__value_schema_id", b"\1" + guid + b"\2\2")]
+
+    with new_producer(node.kafka, {}) as producer:
+        producer.produce("headers", b"\x08\x07", b"\x06ada", headers=named(GUID.bytes))
+        producer.produce("unknown-guid", b"\x08\x07", headers=named(bytes(16)))
+        assert producer.flush(DEADLINE_SECONDS) == 0
+    assert partitions(node, "headers", "--decode", "--key=ada", '--contains="cents":7') == [0]
+    assert partitions(node, "headers", "--undecodable") == []
+    for path in "streams/headers/records", "topics/headers/newest":
+        [record] = json.loads(node.admin(f"/v1/tenants/default/{path}?decode=true"))["records"]
+        assert (record["decoded_key"]["json"], record["decoded_value"]["json"]) == ('"ada"', '{"cents":7}')
+    with pytest.raises(CommandError, match="not_decoded"):
+        partitions(node, "unknown-guid", "--decode", "--contains=cents")
+
+
+def test_unicode_escapes_match_their_characters(node):
+    value = json.dumps({"city": "Zürich"})
+    create(node, "escapes", [{"partition": 1, "value": value}, {"partition": 2, "value": framed(JSON, value.encode())}])
+    for condition in "--contains=Zürich", "--regex=(?i)ZÜRICH", r"--contains=Z\u00fc":
+        assert partitions(node, "escapes", "--decode", condition) == [1, 2]

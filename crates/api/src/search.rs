@@ -97,13 +97,14 @@ pub struct FoundRecord {
 pub struct Decoded {
     /// `avro`, `protobuf`, `json`, `int32` or `int64`.
     pub format: Option<&'static str>,
+    /// It is null for an integer, and if a header names the schema by its GUID.
     pub schema_id: Option<u32>,
     /// The content as JSON text. It is null if there is an `error`.
     pub json: Option<String>,
     pub error: Option<String>,
 }
 
-/// A part is `None` unless it has the Schema Registry prefix, or is an integer key.
+/// A part is `None` unless its prefix or a header names a schema, or it is an integer key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DecodedRecord {

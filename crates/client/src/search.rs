@@ -53,9 +53,9 @@ pub struct FoundRecord {
     pub record: Record,
     /// A restore is known to have copied the record, so `time` is that of the restore.
     pub is_restored: bool,
-    /// With `decode`: the key, if it is an integer or has the Schema Registry prefix.
+    /// With `decode`: the key, if it is an integer, or its prefix or a header names a schema.
     pub decoded_key: Option<Decoded>,
-    /// With `decode`: the value, if it has that prefix.
+    /// With `decode`: the value, if its prefix or a header names a schema.
     pub decoded_value: Option<Decoded>,
 }
 
@@ -63,7 +63,7 @@ pub struct FoundRecord {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Decoded {
-    /// `None` for an integer.
+    /// `None` for an integer, and if a header names the schema by its GUID.
     pub schema_id: Option<u32>,
     /// The content as JSON text, or the node's explanation for people.
     pub json: Result<String, String>,

@@ -1,14 +1,14 @@
-//! Makes keys and values readable: those with the prefix of a Schema Registry, and integer keys.
+//! Makes keys and values readable: those that name a schema of a Schema Registry, and integer keys.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use duramen_api::{Code, Decoded, DecodedRecord, Error, Result};
 use duramen_archive::Blocking;
 use duramen_config::SchemaRegistry;
 use duramen_schema::Error::{InvalidData, NoRegistry, UnknownSchema};
-use duramen_schema::{Decoder, Registry, RegistryOptions, Text, split_prefix};
+use duramen_schema::{Decoder, Framed, Registry, RegistryOptions, Text, split_prefix};
 use duramen_types::TenantName;
+use duramen_types::batch::{Record, RecordRef};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -48,12 +48,8 @@ impl Decoding {
             .filter(|_| self.tenants.iter().any(|name| name == "*" || name == tenant.as_str()))
     }
 
-    /// Decodes pairs of a key and a value. It returns fewer results if their text is large, but at least one.
-    pub(crate) async fn page(
-        &self,
-        tenant: &TenantName,
-        records: Vec<[Option<Bytes>; 2]>,
-    ) -> Result<Vec<DecodedRecord>> {
+    /// Decodes the keys and values of records. It returns fewer results if their text is large, but at least one.
+    pub(crate) async fn page(&self, tenant: &TenantName, records: Vec<Record>) -> Result<Vec<DecodedRecord>> {
         let mut decoder = Decoder::new(self.registry_of(tenant));
         let permit = Arc::clone(&self.running).acquire_owned().await;
         let stop = CancellationToken::new();
@@ -62,8 +58,10 @@ impl Decoding {
             let _permit = permit;
             let mut page = Vec::new();
             let mut bytes = 0;
-            for [key, value] in records {
-                let decoded = decode_record(&mut decoder, key.as_deref(), value.as_deref());
+            for Record { key, value, headers, .. } in &records {
+                let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+                let decoded =
+                    decode_record(&mut decoder, Parts::new(key.as_deref(), value.as_deref(), headers));
                 bytes += weight(&decoded);
                 page.push(decoded);
                 if bytes >= PAGE_BYTES || stop.is_cancelled() {
@@ -77,46 +75,87 @@ impl Decoding {
     }
 }
 
+/// A record's key and value, and the schemas that its headers name for them.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Parts<'a> {
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+    key_by_header: Option<Framed<'a>>,
+    value_by_header: Option<Framed<'a>>,
+}
+
+impl<'a> Parts<'a> {
+    /// Of repeated headers, the last one counts.
+    fn new(
+        key: Option<&'a [u8]>,
+        value: Option<&'a [u8]>,
+        headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+    ) -> Self {
+        let mut parts = Self { key, value, key_by_header: None, value_by_header: None };
+        for (name, header) in headers {
+            match name {
+                Framed::KEY_HEADER => parts.key_by_header = by_header(header, key),
+                Framed::VALUE_HEADER => parts.value_by_header = by_header(header, value),
+                _ => {}
+            }
+        }
+        parts
+    }
+
+    pub(crate) fn of(record: &RecordRef<'a>) -> Self {
+        Self::new(record.key, record.value, record.headers())
+    }
+
+    pub(crate) const fn has_key_header(self) -> bool {
+        self.key_by_header.is_some()
+    }
+
+    /// The value, if it names a schema. As in the registry's deserialisers, a header takes precedence over a prefix.
+    pub(crate) fn framed_value(self) -> Option<Framed<'a>> {
+        self.value_by_header.or_else(|| Framed::by_prefix(self.value?))
+    }
+}
+
+fn by_header<'a>(header: Option<&'a [u8]>, body: Option<&'a [u8]>) -> Option<Framed<'a>> {
+    Framed::by_header(header?, body?)
+}
+
 /// Decodes the parts that have a readable form. It may block on the registry.
-pub(crate) fn decode_record(
-    decoder: &mut Decoder,
-    key: Option<&[u8]>,
-    value: Option<&[u8]>,
-) -> DecodedRecord {
+pub(crate) fn decode_record(decoder: &mut Decoder, parts: Parts<'_>) -> DecodedRecord {
     let mut record = DecodedRecord::default();
-    record.key = key.and_then(|key| match decode_key(decoder, key, value) {
+    record.key = match decode_key(decoder, parts) {
         Some((id, result)) => Some(describe(id, result)),
-        None => integer(key),
-    });
+        None => parts.key.and_then(integer),
+    };
     record.value =
-        value.and_then(split_prefix).map(|(id, body)| describe(id, decoder.decode_leniently(id, body)));
+        parts.framed_value().map(|value| describe(value.schema_id(), decoder.decode_framed_leniently(value)));
     record
 }
 
-/// Returns `None` unless the key has the prefix. Most 64-bit integers look as if they had it, so the registry or the value must
+/// Returns `None` unless the key names a schema. Most 64-bit integers look as if they had the prefix, so the registry or the value must
 /// confirm it.
-pub(crate) fn decode_key(
-    decoder: &mut Decoder,
-    key: &[u8],
-    value: Option<&[u8]>,
-) -> Option<(u32, TextResult)> {
+pub(crate) fn decode_key(decoder: &mut Decoder, parts: Parts<'_>) -> Option<(Option<u32>, TextResult)> {
+    if let Some(key) = parts.key_by_header {
+        return Some((key.schema_id(), decoder.decode_framed_leniently(key)));
+    }
+    let key = parts.key?;
     let (id, body) =
         split_prefix(key).filter(|(id, _)| *id <= MAX_AMBIGUOUS_ID || big_endian(key).is_none())?;
     let result = decoder.decode_leniently(id, body);
     let lacks_schema = match result {
         Err(InvalidData(_)) => true,
         Err(ref error @ (NoRegistry | UnknownSchema)) => {
-            let prefixed = value.filter(|value| big_endian(value).is_none()).and_then(split_prefix);
+            let prefixed = parts.value.filter(|value| big_endian(value).is_none()).and_then(split_prefix);
             prefixed.is_none_or(|(id, body)| decoder.decode(id, body).err().as_ref() != Some(error))
         }
         _ => false,
     };
-    (!lacks_schema || big_endian(key).is_none()).then_some((id, result))
+    (!lacks_schema || big_endian(key).is_none()).then_some((Some(id), result))
 }
 
-fn describe(id: u32, result: TextResult) -> Box<Decoded> {
+fn describe(id: Option<u32>, result: TextResult) -> Box<Decoded> {
     let mut decoded = Box::<Decoded>::default();
-    decoded.schema_id = Some(id);
+    decoded.schema_id = id;
     match result {
         Ok(Text { format, json, .. }) => {
             decoded.format = Some(format);

@@ -5,11 +5,12 @@
 //! | `scan` | reading the partitions, locally and from the archive |
 //! | `newest` | the last records before a position |
 //! | `merge` | ordering the matches within bounded memory |
-//! | `filter`, `conditions` | finding the matches in batches |
+//! | `filter`, `conditions`, `escapes` | finding the matches in batches |
 //! | `span` | the offsets that times and positions select |
 //! | `token` | what any node needs to continue a search |
 
 mod conditions;
+mod escapes;
 mod filter;
 mod merge;
 mod newest;

@@ -64,7 +64,11 @@ fn readable<'a>(bytes: &'a [u8], decoded: Option<&'a Decoded>) -> Cow<'a, [u8]> 
 }
 
 fn failure(decoded: &Decoded) -> Option<String> {
-    Some(format!("not decoded with schema {}: {}", decoded.schema_id?, decoded.json.as_ref().err()?))
+    let reason = decoded.json.as_ref().err()?;
+    Some(match decoded.schema_id {
+        Some(id) => format!("not decoded with schema {id}: {reason}"),
+        None => format!("not decoded: {reason}"),
+    })
 }
 
 /// JSON has line breaks only between its tokens.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use duramen_api::{
     Activity, DecodedRecord, NewestRecords, Result, SearchPage, SearchRequest, StreamRef, TopicPosition,
 };
+use duramen_types::batch::Record;
 use duramen_types::{HybridTime, StreamName, TenantName};
 use futures::future::BoxFuture;
 
@@ -49,6 +50,18 @@ impl Guard {
         &self,
         stream: &StreamRef,
         records: Vec<[Option<Bytes>; 2]>,
+    ) -> Result<Vec<DecodedRecord>> {
+        let record =
+            |[key, value]: [Option<Bytes>; 2]| Record { key, value, headers: Vec::new(), timestamp: 0 };
+        self.decode_records(stream, records.into_iter().map(record).collect()).await
+    }
+
+    /// Like [`Self::decode`], and also uses the schemas that the records' headers name.
+    #[doc(hidden)]
+    pub async fn decode_records(
+        &self,
+        stream: &StreamRef,
+        records: Vec<Record>,
     ) -> Result<Vec<DecodedRecord>> {
         self.check_read(&[Right::Read], stream, None::<HybridTime>)?;
         attended(self.node().0.decoding.page(&stream.tenant, records)).await

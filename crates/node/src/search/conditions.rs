@@ -8,7 +8,8 @@ use duramen_types::batch::RecordRef;
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::decoding::{big_endian, decode_key};
+use super::escapes::unescape;
+use crate::decoding::{Parts, big_endian, decode_key};
 
 /// Matching takes at most the compiled pattern's size times the value's, so these limits bound the time for each byte.
 const MAX_PATTERN_BYTES: usize = 1024;
@@ -60,8 +61,9 @@ impl Conditions {
         if !self.match_header(record) {
             return Ok(false);
         }
-        let key = self.match_key(record, decoder);
-        Ok(key != Ok(false) && self.match_value(record.value, decoder)? && key?)
+        let parts = Parts::of(record);
+        let key = self.match_key(parts, decoder);
+        Ok(key != Ok(false) && self.match_value(parts, decoder)? && key?)
     }
 
     fn match_header(&self, record: &RecordRef<'_>) -> bool {
@@ -74,9 +76,14 @@ impl Conditions {
             && self.regex.as_ref().is_none_or(|regex| regex.is_match(text))
     }
 
-    fn match_key(&self, record: &RecordRef<'_>, decoder: &mut Decoder) -> IsMatch {
-        let Some((wanted, key)) = self.key.as_deref().zip(record.key) else { return Ok(self.key.is_none()) };
-        let number = big_endian(key);
+    /// Like [`Self::match_text`], and also tries the text with the characters that its JSON escapes stand for.
+    fn match_json(&self, text: &[u8]) -> bool {
+        self.match_text(text) || unescape(text).is_some_and(|plain| self.match_text(&plain))
+    }
+
+    fn match_key(&self, parts: Parts<'_>, decoder: &mut Decoder) -> IsMatch {
+        let Some((wanted, key)) = self.key.as_deref().zip(parts.key) else { return Ok(self.key.is_none()) };
+        let number = if parts.has_key_header() { None } else { big_endian(key) };
         if key == wanted || (number.is_some() && number == self.integer_key) {
             return Ok(true);
         }
@@ -86,7 +93,7 @@ impl Conditions {
             return Ok(false);
         }
         let is_wanted = |text: &String| text.as_bytes() == wanted;
-        let text = match (decode_key(decoder, key, record.value), split_prefix(key)) {
+        let text = match (decode_key(decoder, parts), split_prefix(key)) {
             (Some((_, text)), _) => text,
             (None, Some((id, body))) if self.may_be_key(body, wanted) => decoder.decode(id, body),
             (None, _) => return Ok(false),
@@ -103,18 +110,21 @@ impl Conditions {
             || self.integer_key == Some((zigzag >> 1) ^ -(zigzag & 1))
     }
 
-    fn match_value(&self, value: Option<&[u8]>, decoder: &mut Decoder) -> IsMatch {
-        let Some(value) = value.filter(|_| self.concern_value()) else { return Ok(!self.concern_value()) };
-        let Some((id, body)) = split_prefix(value) else { return Ok(self.match_text(value)) };
+    fn match_value(&self, parts: Parts<'_>, decoder: &mut Decoder) -> IsMatch {
+        if !self.concern_value() {
+            return Ok(true);
+        }
+        let Some(value) = parts.value else { return Ok(false) };
+        let Some(framed) = parts.framed_value() else { return Ok(self.match_json(value)) };
         if self.undecodable {
-            return match decoder.decode(id, body) {
+            return match decoder.decode_framed(framed) {
                 Err(InvalidData(_) | UnknownSchema) => Ok(self.match_text(value)),
                 other => other.map(|_| false),
             };
         }
-        match decoder.decode_leniently(id, body) {
+        match decoder.decode_framed_leniently(framed) {
             Err(_) if self.match_text(value) => Ok(true),
-            text => Ok(self.match_text(text?.json.as_bytes())),
+            text => Ok(self.match_json(text?.json.as_bytes())),
         }
     }
 }

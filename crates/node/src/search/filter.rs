@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::conditions::Conditions;
 use super::span::Span;
-use crate::decoding::{self, decode_record};
+use crate::decoding::{self, Parts, decode_record};
 use crate::read::RawBatch;
 
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl Filter {
                 if is_match {
                     let mut copy = copy(span, time, &record);
                     if self.decodes {
-                        copy.decoded = decode_record(&mut decoder, record.key, record.value);
+                        copy.decoded = decode_record(&mut decoder, Parts::of(&record));
                     }
                     found.bytes += weight(&copy);
                     found.records.push(copy);

@@ -305,17 +305,23 @@ pub(crate) struct RecordOut {
     key: Option<Blob>,
     value: Option<Blob>,
     headers: Vec<HeaderJson>,
-    /// With `decode`: the key, if it is an integer or has the Schema Registry prefix.
+    /// With `decode`: the key, if it is an integer, or its prefix or a header names a schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     decoded_key: Option<Box<Decoded>>,
-    /// With `decode`: the value, if it has that prefix.
+    /// With `decode`: the value, if its prefix or a header names a schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     decoded_value: Option<Box<Decoded>>,
 }
 
 impl RecordOut {
-    pub(super) fn key_and_value(&self) -> [Option<Bytes>; 2] {
-        [&self.key, &self.value].map(|blob| blob.clone()?.into_bytes().ok())
+    pub(super) fn to_record(&self) -> Record {
+        let bytes = |blob: &Option<Blob>| blob.clone()?.into_bytes().ok();
+        Record {
+            key: bytes(&self.key),
+            value: bytes(&self.value),
+            headers: self.headers.iter().map(|header| (header.name.clone(), bytes(&header.value))).collect(),
+            timestamp: self.timestamp,
+        }
     }
 
     pub(super) fn with_decoded(self, decoded: DecodedRecord) -> Self {

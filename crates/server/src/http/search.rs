@@ -205,13 +205,8 @@ pub(super) async fn read_newest(
     let before = parameters.before.as_deref().map(str::parse).transpose()?;
     let mut newest = guard.newest_records(topic.clone(), as_of, before, page_size(parameters.limit)?).await?;
     if parameters.decode {
-        let parts = newest
-            .records
-            .iter()
-            .rev()
-            .map(|found| [found.record.key.clone(), found.record.value.clone()])
-            .collect();
-        let decoded = guard.decode(&topic, parts).await?;
+        let records = newest.records.iter().rev().map(|found| found.record.clone()).collect();
+        let decoded = guard.decode_records(&topic, records).await?;
         let left_out = newest.records.len() - decoded.len();
         newest.records.drain(..left_out);
         newest.has_older |= left_out > 0;

@@ -77,7 +77,8 @@ impl Page {
         while let Some(more) = self.read().await.ok().filter(|more| !more.is_empty()) {
             records.extend(more);
         }
-        let decoded = guard.decode(&stream, records.iter().map(RecordOut::key_and_value).collect()).await?;
+        let decoded =
+            guard.decode_records(&stream, records.iter().map(RecordOut::to_record).collect()).await?;
         self.bytes_left = None;
         self.next = records.get(decoded.len()).map(|left_out| left_out.offset).or(self.next);
         Ok(records.into_iter().zip(decoded).map(|(record, decoded)| record.with_decoded(decoded)).collect())

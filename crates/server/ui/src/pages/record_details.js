@@ -72,7 +72,8 @@ export function details(route, stream, { offset, time, timestamp: produced, key,
 
 /** @param {Decoded | undefined} decoded */
 function schemaOf(decoded) {
-  return decoded?.schema_id ? `${decoded.schema_id}${decoded.format ? ` (${decoded.format})` : ""}` : null;
+  if (!decoded || decoded.format?.startsWith("int")) return null;
+  return `${decoded.schema_id ?? "Named by a header"}${decoded.format ? ` (${decoded.format})` : ""}`;
 }
 
 /**
