@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 from contextlib import ExitStack
+from time import monotonic, sleep
 from urllib.request import urlopen
 
 import pytest
@@ -187,6 +188,22 @@ def test_revert_keeps_the_age_from_a_later_untrim(node, client, topic):
     untrimmed = node.ctl_json("search", topic)
     revert(node, topic, good)
     assert node.ctl_json("search", topic) == untrimmed
+
+
+@pytest.mark.slow
+def test_revert_keeps_the_ages_of_compacted_records(node, client, topic):
+    client.create(topic, 1, EAGER | {"cleanup.policy": "compact,delete", "retention.ms": "3600000"})
+    write(node.kafka, topic, [("old", "1"), ("old", "2"), ("new", "1")])
+    wait_for_pass(node, topic, end=2)
+    first_pass = monotonic()
+    # Retention is checked every 10 s, and a check must come while only the first pass is too old.
+    sleep(15)
+    write(node.kafka, topic, [("new", "2"), ("new", "3"), ("last", "1")])
+    limit_ms = int(1000 * (monotonic() - first_pass))
+    wait_for_pass(node, topic, end=5)
+    revert(node, topic, now())
+    client.configure(topic, {"retention.ms": str(limit_ms)})
+    assert wait_for("the first trim", lambda: client.offset(topic, EARLIEST)) == 2
 
 
 def test_rejected_untrim_names_a_time_before_the_revert(node, client, topic):

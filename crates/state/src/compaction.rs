@@ -233,6 +233,7 @@ fn unchanged_source(state: &mut ShardState, id: StreamId, version: HybridTime) -
 
 /// Gives the stream's new trim point to its image.
 pub(crate) fn trim(state: &mut ShardState, stream: StreamId, trimmed: Offset) {
+    state.record_ages.trim(stream, trimmed);
     match state.compaction.image(stream).and_then(|image| state.streams.get_mut(&image.id)) {
         Some(image) if trimmed < image.next => image.trimmed = trimmed,
         _ => drop(delete_image(state, stream)),
@@ -245,6 +246,7 @@ pub(crate) fn forget(state: &mut ShardState, stream: StreamId) {
     delete_pending(state, stream);
     state.compaction.setbacks.remove(&stream);
     state.compaction.copied_gaps.remove(&stream);
+    state.record_ages.forget(stream);
 }
 
 fn delete_image(state: &mut ShardState, stream: StreamId) -> Option<Image> {

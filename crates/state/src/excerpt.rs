@@ -171,6 +171,7 @@ impl ShardState {
         }
         excerpt.mirrors = self.mirrors.excerpt(&ids);
         excerpt.references = self.references.excerpt(&ids);
+        excerpt.record_ages = self.record_ages.excerpt(&ids);
         excerpt.compaction = self.compaction.excerpt(&ids);
         ids.extend(excerpt.compaction.hidden_streams());
         for (id, stream) in ids.iter().filter_map(|id| self.streams.get_key_value(id)) {

@@ -20,6 +20,7 @@ mod limits;
 mod mirror;
 mod needed_offsets;
 mod outcome;
+mod record_ages;
 mod references;
 mod rescue;
 mod restore;

@@ -352,6 +352,13 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
         state.restores.note_replaced(id, copy);
         state.references.forget(id);
+        if reverts && state.level >= FeatureLevel::REVERT_KEEPS_TIMES {
+            stream.last_append = live.last_append;
+            // Retention by age starts again if the revert undoes a trim.
+            if stream.trimmed >= live.trimmed {
+                state.record_ages.inherit(copy, id, state.compaction.image(id), stream.trimmed..end);
+            }
+        }
         compaction::forget(state, id);
         stream.fencing_token = live.fencing_token;
         if job.spec.keeps_live_cursors() {

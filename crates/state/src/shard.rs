@@ -10,6 +10,7 @@ use duramen_types::{
 
 use crate::journal::Change;
 use crate::kafka::{MAX_SOURCE_EPOCH, epoch_at};
+use crate::record_ages::RecordAges;
 use crate::{
     Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, Mirrors,
     References, Rejection, Restores, Stream, Transactions, Window,
@@ -35,6 +36,7 @@ pub struct ShardState {
     pub(crate) windows: BTreeMap<Term, Window>,
     pub(crate) restores: Restores,
     pub(crate) references: References,
+    pub(crate) record_ages: RecordAges,
     pub(crate) journal: Journal,
     pub(crate) kafka: KafkaState,
     pub(crate) downtime: Downtime,
@@ -63,6 +65,7 @@ impl ShardState {
             windows: BTreeMap::new(),
             restores: Restores::default(),
             references: References::default(),
+            record_ages: RecordAges::default(),
             journal: Journal::default(),
             kafka: KafkaState::default(),
             downtime: Downtime::default(),
@@ -214,6 +217,12 @@ impl ShardState {
 
     pub const fn references(&self) -> &References {
         &self.references
+    }
+
+    /// The offset before which the compacted records that a revert has kept are known to be from `time` or earlier.
+    #[doc(hidden)]
+    pub fn end_of_kept_records_at(&self, stream: StreamId, time: HybridTime) -> Offset {
+        self.record_ages.end_at(stream, time)
     }
 
     pub const fn mirrors(&self) -> &Mirrors {

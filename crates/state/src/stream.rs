@@ -13,7 +13,8 @@ pub struct Stream {
     pub name: StreamName,
     pub config: StreamConfig,
     pub created: HybridTime,
-    /// The time of the last accepted append, or the creation time if there was none.
+    /// The time of the last accepted append, or the creation time if there was none. From feature level 4, a revert keeps that of the
+    /// stream that it replaces, so it may be earlier than `created`.
     pub last_append: HybridTime,
     /// The tail: the offset that the next record gets.
     pub next: Offset,

@@ -38,6 +38,9 @@ impl FeatureLevel {
     pub const INSTANT_RESTORE: Self = Self(3);
     /// The level from which topics may mirror those of a Kafka cluster.
     pub const MIRRORING: Self = Self(3);
+    /// The level from which a revert keeps the time of the last append, and the ages of compacted records.
+    #[doc(hidden)]
+    pub const REVERT_KEEPS_TIMES: Self = Self(4);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(4);
 

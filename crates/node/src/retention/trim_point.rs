@@ -97,7 +97,8 @@ impl TrimSearch<'_> {
             Some((image, batches)) => self.in_compacted(image, *batches, cutoff).await?,
             None => self.in_originals(stream.trimmed, stream.policy.bytes, cutoff).await?,
         };
-        Ok(stream.sparing_gaps(to.min(stream.stable)))
+        let aged = cutoff.map(|time| self.shard.local_state().end_of_kept_records_at(stream.id, time));
+        Ok(stream.sparing_gaps(to.max(aged.unwrap_or_default()).min(stream.stable)))
     }
 
     /// The originals before the image's end don't count, and may have expired.

@@ -175,7 +175,8 @@ pub(crate) struct StreamJson {
     effective_config: ConfigJson,
     /// The hybrid time at which the stream was created, in microseconds since 1970.
     created: u64,
-    /// The hybrid time of the last append, in microseconds since 1970. It equals `created` until the first append.
+    /// The hybrid time of the last append, in microseconds since 1970. It equals `created` until the first append. From
+    /// feature level 4, a revert leaves it unchanged, although it discards that append.
     last_append: u64,
     first_readable: u64,
     /// The offset that the next record will get.

@@ -1,7 +1,9 @@
 use duramen_golden::{Golden, golden};
 use duramen_types::compaction::{CompactionOp, ImageSummary, Mark, Setback};
 use duramen_types::kafka::{KafkaOp, TopicConfig};
-use duramen_types::{FeatureLevel, RescuePolicy, RetentionPolicy};
+use duramen_types::{
+    FeatureLevel, RescuePolicy, RestoreMode, RestoreOp, RestoreSpec, RetentionPolicy, Revert,
+};
 
 use super::*;
 
@@ -75,6 +77,30 @@ impl Source {
         };
         let marks = vec![Mark { end: Offset::new(1), finished: self.version, tombstone_bytes: 4 }];
         self.accepts(CompactionOp::Finish { stream: self.stream, image, summary, marks, tombstone_bytes: 7 })
+    }
+
+    /// Reverts the stream to the offsets from `first` to `end`.
+    fn revert(&mut self, first: u64, end: u64, undoes_trims: bool) {
+        let mut piece = self.driver.state.pieces(self.stream)[0].starting_at(Offset::new(first));
+        piece.end = Offset::new(end);
+        let template = restores::spec(RestoreMode::Replace, Some(self.stream));
+        let mut spec = RestoreSpec {
+            source: self.stream,
+            base: piece.start,
+            first: piece.start,
+            end: piece.end,
+            ..template
+        };
+        spec.extension.is_instant = true;
+        spec.extension.pieces = vec![piece];
+        spec.extension.revert = Some(Revert { undoes_trims });
+        self.stream = StreamId::new(self.driver.state.end().get());
+        let begin = RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() };
+        for op in [begin, RestoreOp::Finish(self.stream)] {
+            self.driver.control(ControlOp::Restore(op)).unwrap();
+        }
+        let state = &self.driver.state;
+        assert_eq!(ShardState::decode(&state.encode()).as_ref(), Ok(state));
     }
 
     fn trim(&mut self, to: u64) {
@@ -171,4 +197,25 @@ fn operations_and_state_match_golden_files() {
     GOLDEN.assert_golden("compaction-heads.bin", &source.heads);
     let bytes = GOLDEN.assert_golden("state-compaction.bin", &source.driver.state.encode());
     assert_eq!(ShardState::decode(&bytes), Ok(source.driver.state));
+}
+
+#[test]
+fn revert_keeps_ages_and_last_append_from_level_4() {
+    for (level, undoes_trims, expected) in [(3, false, [0, 0]), (4, false, [1, 4]), (4, true, [0, 0])] {
+        let mut source = Source::new();
+        source.driver.control(ControlOp::SetLevel(FeatureLevel::new(level))).unwrap();
+        let image = source.begin(None, 5, 5).unwrap();
+        assert!(source.finish(image));
+        let passes = [source.version, source.driver.state.time()];
+        let last_append = source.driver.state.stream(source.stream).unwrap().last_append;
+        source.trim(undoes_trims.into());
+        for end in [8, 4] {
+            source.revert(0, end, undoes_trims);
+        }
+        let state = &source.driver.state;
+        assert_eq!(passes.map(|time| state.end_of_kept_records_at(source.stream, time).get()), expected);
+        assert_eq!(state.stream(source.stream).unwrap().last_append == last_append, level == 4);
+        source.trim(4);
+        assert!(source.driver.state.record_ages.is_empty());
+    }
 }

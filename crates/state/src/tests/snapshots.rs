@@ -140,9 +140,9 @@ fn corrupt_snapshot_with_valid_checksum_never_panics() {
 #[test]
 fn newer_version_is_reported() {
     let mut bytes = data_shard().encode();
-    bytes[8] = 11;
+    bytes[8] = 12;
     reseal(&mut bytes);
-    let expected = DecodeError::Version { what: "shard state", found: 11, supported: 10 };
+    let expected = DecodeError::Version { what: "shard state", found: 12, supported: 11 };
     assert_eq!(ShardState::decode(&bytes), Err(expected));
 }
 
