@@ -127,7 +127,7 @@ impl NewRecords {
 
     async fn commit(&mut self, restores: &StreamRestores, pace: &mut Pace) -> Result<()> {
         let mut by_partition = BTreeMap::<_, Vec<_>>::new();
-        for (index, base, batch) in self.router.take_batches().map_err(|error| self.describe(error))? {
+        for (index, base, batch) in self.router.take_batches() {
             let header =
                 BatchHeader { match_offset: Some(base), ..BatchHeader::of(self.copies[index], &batch) };
             pace.charge(header.bytes.into());

@@ -1,11 +1,18 @@
 //! Assigns the kept records of an undelete to the restored partitions, and packs them into batches. There is no I/O here.
 //!
 //! The same records in the same order always get the same offsets. So a new leader starts again, and omits what the copies have already.
+//!
+//! No batch has records of two appends. Erasure removes only whole batches, so a trim at the end of an append must end a batch too.
+
+use std::collections::BTreeSet;
 
 use duramen_types::batch::{
     self, Batch, BatchBuilder, Limits, MAX_BATCH_BYTES, Options, RecordRef, TimestampType,
 };
 use duramen_types::{Offset, Partitioner};
+
+/// What a batch takes besides its records, in bytes. It limits the number of tiny batches that are appended at once.
+const BATCH_WEIGHT: usize = 512;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RouteError {
@@ -45,10 +52,8 @@ impl Output {
                 builder.push(record.timestamp, record.key, record.value, record.headers())
             };
             // A push fails if the timestamps of one batch are too far apart.
-            let is_added = self.open.as_mut().is_some_and(|(builder, own)| {
-                *own == options
-                    && builder.size() + record.encoded_len() <= batch_bytes
-                    && push(builder).is_ok()
+            let is_added = self.open.as_mut().is_some_and(|(builder, _)| {
+                builder.size() + record.encoded_len() <= batch_bytes && push(builder).is_ok()
             });
             if !is_added {
                 self.close()?;
@@ -86,12 +91,13 @@ pub(super) struct Router {
 
 impl Router {
     /// Routes a batch of the live partition `index`, except for its first `trimmed` records. Each record keeps its codec and its kind of
-    /// timestamp. Returns the decompressed size.
+    /// timestamp. Returns the decompressed size, and a weight for each partition that it has reached.
     pub(super) fn route(&mut self, index: u32, batch: &Batch, trimmed: u64) -> Result<usize, RouteError> {
         let partitions = self.outputs.len() as u32;
         let arrival = (batch.timestamp_type() == TimestampType::Arrival).then(|| batch.max_timestamp());
         let options = Options { compression: batch.compression(), producer: None, arrival };
         let records = batch.records(Offset::ZERO)?;
+        let mut reached = BTreeSet::new();
         for record in &records {
             let record = record?;
             let hashed = match (record.key, self.partitioner) {
@@ -100,23 +106,23 @@ impl Router {
                 (Some([_, ..]), None) => return Err(RouteError::UnknownPartitioner),
                 _ => None,
             };
-            self.outputs[hashed.unwrap_or(index % partitions) as usize].push(
-                &record,
-                options,
-                self.batch_bytes,
-            )?;
+            let partition = hashed.unwrap_or(index % partitions) as usize;
+            self.outputs[partition].push(&record, options, self.batch_bytes)?;
+            reached.insert(partition);
         }
-        Ok(records.size())
+        for partition in &reached {
+            self.outputs[*partition].close()?;
+        }
+        Ok(records.size() + reached.len() * BATCH_WEIGHT)
     }
 
     /// Removes the batches so far, each with its partition and its first offset.
-    pub(super) fn take_batches(&mut self) -> Result<Vec<(usize, Offset, Batch)>, RouteError> {
+    pub(super) fn take_batches(&mut self) -> Vec<(usize, Offset, Batch)> {
         let mut all = Vec::new();
         for (index, output) in self.outputs.iter_mut().enumerate() {
-            output.close()?;
             all.extend(output.batches.drain(..).map(|(base, batch)| (index, base, batch)));
         }
-        Ok(all)
+        all
     }
 
     /// Whether the routed records account for everything that the copies had.
@@ -151,7 +157,7 @@ mod tests {
         let mut router = Router { partitioner, outputs, batch_bytes: 150 };
         router.route(4, &builder.finish(Options { compression: Codec::Zstd, ..Options::default() })?, 2)?;
         let mut routed = Vec::new();
-        for (index, base, batch) in router.take_batches()? {
+        for (index, base, batch) in router.take_batches() {
             assert_eq!(batch.compression(), Codec::Zstd);
             routed.extend(
                 batch
@@ -173,6 +179,19 @@ mod tests {
         });
         assert_eq!(route(Some(Partitioner::Librdkafka), [10; 3]).unwrap(), expected.collect::<Vec<_>>());
         assert!(matches!(route(None, [10; 3]), Err(RouteError::UnknownPartitioner)));
+    }
+
+    #[test]
+    fn records_of_two_appends_never_share_a_batch() {
+        let outputs = vec![Output::new(Offset::ZERO, Offset::ZERO)];
+        let mut router = Router { partitioner: Some(Partitioner::Java), outputs, batch_bytes: 1 << 20 };
+        for numbers in [0..3, 3..4, 4..9] {
+            let mut builder = BatchBuilder::new(Limits::default());
+            numbers.for_each(|number| builder.push_record(&record(number)).unwrap());
+            router.route(0, &builder.finish(Options::default()).unwrap(), 0).unwrap();
+        }
+        let bases = Vec::from_iter(router.take_batches().iter().map(|(_, base, _)| base.get()));
+        assert_eq!(bases, [0, 3, 4]);
     }
 
     #[test]
