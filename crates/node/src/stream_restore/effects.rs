@@ -301,6 +301,9 @@ impl Effects<'_> {
                 "The restore undoes later changes to the stream's settings, as the plan shows.".to_owned(),
             );
         }
+        if let Some(policy) = self.plans[0].changed_policy() {
+            warnings.push(format!("The topic gets the cleanup.policy of that time, which is {policy}."));
+        }
         if let Some(topic) = spec.topic.as_ref().filter(|topic| topic.topic.config.partitions < topic.jobs) {
             warnings.push(format!(
                 "The partition count returns from {} to {}, which deletes the later partitions. \

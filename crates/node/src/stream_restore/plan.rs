@@ -40,6 +40,8 @@ pub(super) struct Plan {
     /// The stream that the restore replaces.
     pub(super) live: Option<Stream>,
     pub(super) live_layout: Layout,
+    /// The `cleanup.policy` of the live topic, if it is set.
+    pub(super) live_policy: Option<String>,
     /// The events of the source's name, newest first.
     pub(super) events: Vec<Event>,
     /// An untrim brings back records that compaction has removed.
@@ -281,11 +283,13 @@ impl Plan {
         };
         let expanded_bytes = expands_image.then_some(spec.bytes);
         let has_late_commits = now.transactions().late_commits.are_complete_after(as_of);
+        let live_policy = live_topic.and_then(|topic| topic.config.settings.get(CLEANUP_POLICY).cloned());
         let live = live.map(|(_, live)| live.clone());
         Ok(Self {
             spec,
             cursors,
             live,
+            live_policy,
             live_layout,
             events,
             undoes_compaction,
@@ -337,6 +341,7 @@ impl Plan {
             spec,
             cursors: BTreeMap::new(),
             live: live.cloned(),
+            live_policy: None,
             live_layout,
             events,
             undoes_compaction: false,
@@ -375,6 +380,24 @@ impl Plan {
         let added: Vec<_> = names.filter(|name| !self.cursors.contains_key(*name)).cloned().collect();
         self.cursors.extend(added.iter().map(|name| (name.clone(), self.spec.first)));
         added
+    }
+
+    /// Gives the restored topic the live topic's `cleanup.policy`, instead of that of the restored time.
+    pub(super) fn keep_live_policy(&mut self) {
+        let Some(restore) = &mut self.spec.topic else { return };
+        let settings = &mut restore.topic.config.settings;
+        match &self.live_policy {
+            Some(policy) => settings.insert(CLEANUP_POLICY.to_owned(), policy.clone()),
+            None => settings.remove(CLEANUP_POLICY),
+        };
+    }
+
+    /// The `cleanup.policy` of the restored topic, if it differs from the live topic's.
+    pub(super) fn changed_policy(&self) -> Option<&str> {
+        const DEFAULT: &str = "delete";
+        let settings = &self.spec.topic.as_ref()?.topic.config.settings;
+        let policy = settings.get(CLEANUP_POLICY).map_or(DEFAULT, String::as_str);
+        (self.live.is_some() && policy != self.live_policy.as_deref().unwrap_or(DEFAULT)).then_some(policy)
     }
 
     /// Whether the restore makes trimmed records readable again.

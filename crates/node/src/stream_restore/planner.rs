@@ -125,6 +125,10 @@ impl<'a> Planner<'a> {
                 plans.push(plan);
             }
             check(&plans)?;
+            if plans[0].spec.mode == RestoreMode::Untrim && !plans.iter().any(Plan::untrims) {
+                // It undoes only compaction, so the present policy has caused no trim.
+                plans[0].keep_live_policy();
+            }
             check_size_limit(&plans)?;
             check_keeps_all_keys(&plans)?;
             if request.keep_new && request.partitioner.is_none() {
