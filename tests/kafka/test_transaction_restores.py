@@ -302,6 +302,26 @@ def test_linked_rollback_takes_back_a_chain_and_can_be_undone(node, client, appl
     downstream.assert_has(["bad"])
 
 
+@pytest.mark.parametrize("mode", ["--replace", "--revert"])
+def test_linked_rollback_fences_idle_producers_of_its_application(node, client, application, mode):
+    other = Application(node, client, f"{application.name}-other")
+    restarted = f"{application.name}-restarted"
+    application.process("good", 1).commit()
+    good = now()
+    application.process("bad", 2).commit()
+    RawProducer(client, restarted).write(application.output, "bad").move(application.name, application.input, 3).commit()
+    idle = RawProducer(client, restarted)
+    other.process("first", 1).commit()
+    other.producer = RawProducer(client, other.name)
+    node.ctl("stream", "restore", application.output, mode, "--linked", "--as-of", good, "--yes")
+
+    for producer in application.producer, idle:
+        with rejected(codes.PRODUCER_FENCED):
+            producer.commit()
+    other.process("second", 2).commit()
+    other.assert_has(["first", "second"])
+
+
 def test_linked_rollback_needs_stopped_groups_and_whole_inputs(node, client, application):
     application.process("good", 1).commit()
     good = now()

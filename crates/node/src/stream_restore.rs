@@ -13,6 +13,7 @@ mod keep_new;
 mod last_states;
 mod lineage;
 mod linked_groups;
+mod linked_producers;
 mod links;
 mod new_consumers;
 mod partitioner;

@@ -220,9 +220,14 @@ impl Effects<'_> {
         if spec.extension.keep_new.is_some() && spec.live.is_some() {
             warnings.push("The kept records get new offsets, and consumers read them again. Restart Kafka consumers that have no group, \
                  and reset any offsets that consumers keep themselves.".to_owned());
-        } else if spec.extension.revert.is_some() {
-            warnings.push("The discarded offsets become a gap, so Kafka producers and consumers can keep running. Consumers are not told, \
-                 so reset any state that they have built from the discarded records, and rebuild the stream's tables.".to_owned());
+        } else if let Some(revert) = spec.extension.revert {
+            // Only a linked revert undoes trims.
+            let clients = match revert.undoes_trims {
+                true => "Kafka consumers outside the linked groups",
+                false => "Kafka producers and consumers",
+            };
+            warnings.push(format!("The discarded offsets become a gap, so {clients} can keep running. Consumers are not told, \
+                 so reset any state that they have built from the discarded records, and rebuild the stream's tables."));
             warnings.push(
                 "A producer with an open transaction on this topic is fenced, and must be restarted."
                     .to_owned(),

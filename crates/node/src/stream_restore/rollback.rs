@@ -12,6 +12,7 @@ use duramen_types::transaction::{Footprint, Rollback, RollbackRole, Step};
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreSpec, StreamId, StreamName};
 
 use super::linked_groups::LinkedGroups;
+use super::linked_producers::LinkedProducers;
 use super::planner::Detail;
 use super::rollback_plan::member_request;
 use super::topic::{HasForgotten, Partitions, has_cancellation, wait_for_archive};
@@ -239,6 +240,13 @@ impl<'a> RollbackJob<'a> {
         }
         if groups.plan(self.spec.as_of).await?.offsets.keys().any(|key| !rollback.offsets.contains_key(key)) {
             return Err(outdated());
+        }
+        if links::has_others(&rollback.footprint) {
+            let producers =
+                LinkedProducers::new(self.restores, &self.spec.tenant, &rollback.footprint, self.spec.as_of);
+            if !Box::pin(producers.fence()).await? {
+                return Ok(false);
+            }
         }
         // After the loss of all disks, a decided rollback has every copy.
         self.archive_all().await.map(|()| true)

@@ -100,7 +100,8 @@ impl RollbackPlan {
                 warnings.push("Later trims of these topics are undone, and retention by age starts again in those partitions.".to_owned());
             }
             warnings.push(
-                "Stop the applications first. Before they start again, delete the local state of Kafka Streams, and reset that of Flink.".to_owned(),
+                "Stop the applications first, because their transactional producers are fenced. Before they start again, delete the \
+                 local state of Kafka Streams, and reset that of Flink.".to_owned(),
             );
         }
         if let Some(group) = active {

@@ -138,7 +138,12 @@ fn describe(
 
 /// Aborts the listed transaction, and fences its producer. It fails if that transaction is decided by now.
 pub(crate) async fn abort(directory: &Directory, listed: &TransactionInfo) -> Result<()> {
-    call_leader(directory, listed.coordinator, &Abort { key: listed.key.into(), is_timeout: false }).await
+    fence(directory, listed.coordinator, listed.key).await
+}
+
+/// Fences the producer of an id's current transaction, even if that has no writes yet. It fails if that transaction is decided by now.
+pub(crate) async fn fence(directory: &Directory, coordinator: ShardId, key: TransactionKey) -> Result<()> {
+    call_leader(directory, coordinator, &Abort { key: key.into(), is_timeout: false }).await
 }
 
 /// An idempotent or transactional producer in one partition.
