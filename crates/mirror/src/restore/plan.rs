@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duramen_client::{Client, ErrorCode, ReadOptions, when};
+use duramen_client::{Client, ErrorCode, ReadFrom, ReadOptions, when};
 use duramen_types::kafka::{CommittedOffset, TopicConfig};
 use duramen_types::mirror::{CursorCopy, MirrorName, TopicCopy};
 use duramen_types::{Offset, ReadView, StreamName, counted};
@@ -103,6 +103,7 @@ pub(super) async fn prepare(
         plan,
     };
     let mut planner = Planner { restore, config, options };
+    planner.check_readable().await?;
     planner.check_mirror().await?;
     planner.check_records(id).await?;
     match id {
@@ -142,6 +143,14 @@ impl Planner<'_> {
             return Err(Error::rejected(what, advice));
         }
         self.restore.plan.warnings.push(what);
+        Ok(())
+    }
+
+    /// Fails if the token may not read the records. The rest of the plan needs only their description.
+    async fn check_readable(&mut self) -> Result {
+        let Restore { client, plan, .. } = &self.restore;
+        let options = ReadOptions { from: ReadFrom::Tail, as_of: Some(plan.as_of), ..ReadOptions::default() };
+        client.reader(&plan.source, options).start().await?;
         Ok(())
     }
 
