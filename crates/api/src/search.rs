@@ -129,6 +129,10 @@ pub struct SearchPage {
     pub is_trimmed: bool,
     /// Why this page or an earlier one may lack matches: records could not be decoded.
     pub incomplete: Option<String>,
+    /// The number of records that are not searched, because open transactions hold them back.
+    pub held_records: u64,
+    /// On the first page: no held record has an earlier log time.
+    pub held_since: Option<HybridTime>,
 }
 
 /// The last records before a position.
@@ -138,4 +142,6 @@ pub struct NewestRecords {
     /// The oldest one is first.
     pub records: Vec<FoundRecord>,
     pub has_older: bool,
+    /// The number of records that are omitted, because open transactions hold them back.
+    pub held_records: u64,
 }

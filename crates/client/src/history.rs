@@ -3,7 +3,9 @@
 use std::ops::Range;
 
 use duramen_proto::v1;
+use duramen_proto::v1::log_client::LogClient;
 use duramen_types::{HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName};
+use tonic::transport::Channel;
 
 use crate::retry::Effect;
 use crate::{Client, Error, Page, StreamRestore};
@@ -19,8 +21,11 @@ pub struct StreamEvent {
     pub time: HybridTime,
     /// The last time before the event. Restore to it to undo the event.
     pub just_before: HybridTime,
-    /// The readable offsets after the event, or before a deletion.
+    /// The readable offsets after the event, or before a deletion. For the deletion of a topic, its length is the total of all partitions.
     pub offsets: Range<Offset>,
+    /// The tail of the partition that `stream` names, which is always an offset. Only a history from a node of release 0.5.0 or later
+    /// has it.
+    pub partition_tail: Option<Offset>,
     /// The first readable offset before a trim.
     pub trimmed_from: Option<Offset>,
     /// The new settings, if the stream was created or configured.
@@ -54,12 +59,15 @@ impl Client {
             page_size,
             page_token,
         };
-        let page = self
-            .call(call, Effect::None, request, |mut log, request| async move {
-                log.get_stream_history(request).await
-            })
-            .await?;
-        StreamEvents::from_proto(call, page)
+        let history = self.call(call, Effect::None, request, send_history).await?;
+        let mut events = StreamEvents::from_proto(call, history.page.unwrap_or_default())?;
+        for (event, details) in events.page.items.iter_mut().zip(history.details) {
+            event.partition_tail = Some(Offset::new(details.partition_tail));
+            if let Some(restore) = &mut event.restore {
+                restore.revert = Some(details.revert);
+            }
+        }
+        Ok(events)
     }
 
     /// Lists one page of the deletions within the recovery window that no restore has undone, sorted by stream name.
@@ -86,6 +94,25 @@ impl Client {
     }
 }
 
+/// Falls back to the method of release 0.4.0, which has no details.
+async fn send_history(
+    mut log: LogClient<Channel>,
+    request: tonic::Request<v1::GetStreamHistoryRequest>,
+) -> Result<tonic::Response<v1::TopicHistory>, tonic::Status> {
+    let plain = tonic::Request::from_parts(
+        request.metadata().clone(),
+        request.extensions().clone(),
+        request.get_ref().clone(),
+    );
+    match log.get_topic_history(request).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            let response = log.get_stream_history(plain).await?;
+            Ok(response.map(|page| v1::TopicHistory { page: Some(page), details: Vec::new() }))
+        }
+        response => response,
+    }
+}
+
 impl StreamEvents {
     fn from_proto(call: &'static str, page: v1::StreamEvents) -> Result<Self, Error> {
         let event = |event: v1::StreamEvent| {
@@ -96,6 +123,7 @@ impl StreamEvents {
                 time: HybridTime::from_micros(event.time),
                 just_before: HybridTime::from_micros(event.just_before),
                 offsets: Offset::new(event.first_readable)..Offset::new(event.tail),
+                partition_tail: None,
                 trimmed_from: event.trimmed_from.map(Offset::new),
                 config: event.config.map(Into::into),
                 restore: event

@@ -7,8 +7,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder as _, ExponentialBackoff};
 use bytes::Bytes;
 use duramen_proto::{
-    GAPS_END_HEADER, GAPS_HEADER, RESTORED_AT_HEADER, SKIPPED_RECORDS_HEADER, VIEW_HEADER, VIEW_TIME_HEADER,
-    v1,
+    FIRST_UNDECIDED_HEADER, GAPS_END_HEADER, GAPS_HEADER, RESTORED_AT_HEADER, SKIPPED_RECORDS_HEADER,
+    VIEW_HEADER, VIEW_TIME_HEADER, v1,
 };
 use duramen_types::batch::{self, Batch, Record};
 use duramen_types::{Choice as _, CursorName, HybridTime, Offset, ReadView, StreamName};
@@ -137,6 +137,7 @@ pub struct Reader {
     /// It makes a resumed call return the same compacted records.
     view_time: Option<u64>,
     gaps_end: Offset,
+    first_undecided: Option<Offset>,
     restored_at: Option<HybridTime>,
     /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
@@ -176,6 +177,7 @@ impl Client {
             view: ReadView::Uncompacted,
             view_time: None,
             gaps_end: Offset::ZERO,
+            first_undecided: None,
             restored_at: None,
             end: None,
             waiting: VecDeque::new(),
@@ -293,9 +295,16 @@ impl Reader {
         self
     }
 
-    /// The offset before which compaction may have left gaps, or zero. It is known once the read has [started](Self::start).
+    /// The offset before which the stream may have gaps, or zero. It is known once the read has [started](Self::start).
     pub const fn gaps_end(&self) -> Offset {
         self.gaps_end
+    }
+
+    /// For a past read: the first offset of the transactions that it omits, because they were undecided at its time. They may have
+    /// committed since, so a read of the present must continue there at the latest. It is known once the read has
+    /// [started](Self::start), and is always `None` with nodes before release 0.5.0.
+    pub const fn first_undecided(&self) -> Option<Offset> {
+        self.first_undecided
     }
 
     /// When the cluster resumed after its last restore, if the stream has aborted Kafka transactions. Records that were read before that
@@ -403,6 +412,8 @@ impl Reader {
             self.origin = Origin::of_response(response.metadata());
             self.view_time = numeric_header(response.metadata(), VIEW_TIME_HEADER);
             self.gaps_end = Offset::new(numeric_header(response.metadata(), GAPS_END_HEADER).unwrap_or(0));
+            self.first_undecided =
+                numeric_header(response.metadata(), FIRST_UNDECIDED_HEADER).map(Offset::new);
             self.restored_at =
                 numeric_header(response.metadata(), RESTORED_AT_HEADER).map(HybridTime::from_micros);
             if let Some(skipped) = numeric_header(response.metadata(), SKIPPED_RECORDS_HEADER) {

@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use duramen_proto::v1::log_client::LogClient;
-use duramen_proto::{WARNING_HEADER, v1};
+use duramen_proto::{REVERT_HEADER, WARNING_HEADER, v1};
 use duramen_types::{
     HybridTime, Offset, Partitioner, RestoreMode, RestoreState, StreamConfig, StreamId, StreamName,
 };
 use tonic::transport::Channel;
 
 use crate::retry::Effect;
+use crate::stream_ids::numeric_header;
 use crate::{Client, Error, Page};
 
 /// The range of the interval at which [`Client::wait_for_restore`] polls.
@@ -72,7 +73,10 @@ pub struct StreamRestore {
     pub source: StreamName,
     /// The id of the restore, which becomes the id of the stream. It is `None` in a dry run.
     pub id: Option<StreamId>,
+    /// It is `Replace` for a revert.
     pub mode: RestoreMode,
+    /// Whether it is a [revert](RestoreMode::Revert). A list of restores doesn't say that. Before release 0.5.0, only a plan does.
+    pub revert: Option<bool>,
     pub state: RestoreState,
     pub as_of: HybridTime,
     /// The readable offsets of the restored stream.
@@ -238,12 +242,12 @@ impl Client {
     ) -> Result<StreamRestore, Error> {
         let call = "describing a restore";
         let request = self.select_restore(stream, id);
-        let restore = self
+        let (restore, revert) = self
             .call(call, Effect::None, request, |mut log, request| async move {
-                log.get_stream_restore(request).await
+                log.get_stream_restore(request).await.map(with_revert)
             })
             .await?;
-        StreamRestore::from_proto(call, Effect::None, restore)
+        Ok(StreamRestore { revert, ..StreamRestore::from_proto(call, Effect::None, restore)? })
     }
 
     /// Waits while the restore is running, and returns it once it has finished, has stalled or was cancelled. Check its
@@ -275,12 +279,12 @@ impl Client {
     ) -> Result<StreamRestore, Error> {
         let call = "cancelling a restore";
         let request = self.select_restore(stream, id);
-        let restore = self
+        let (restore, revert) = self
             .call(call, Effect::Once, request, |mut log, request| async move {
-                log.cancel_stream_restore(request).await
+                log.cancel_stream_restore(request).await.map(with_revert)
             })
             .await?;
-        StreamRestore::from_proto(call, Effect::Once, restore)
+        Ok(StreamRestore { revert, ..StreamRestore::from_proto(call, Effect::Once, restore)? })
     }
 
     /// Lists one page of the tenant's running restores, with at most `page_size` items. With 0, the node chooses the page size.
@@ -322,8 +326,9 @@ impl RestorePlan {
         };
         let partitioner = topic.partitioner().into();
         let plan = topic.plan.unwrap_or_default();
+        let restore = StreamRestore::from_proto(call, effect, plan.restore.unwrap_or_default())?;
         Ok(Self {
-            restore: StreamRestore::from_proto(call, effect, plan.restore.unwrap_or_default())?,
+            restore: StreamRestore { revert: Some(topic.revert), ..restore },
             rescued: plan
                 .rescued
                 .map(|rescued| StreamRestore::from_proto(call, effect, rescued))
@@ -368,6 +373,14 @@ async fn send_restore(
     }
 }
 
+/// Adds whether the restore is a revert.
+fn with_revert(
+    response: tonic::Response<v1::StreamRestore>,
+) -> tonic::Response<(v1::StreamRestore, Option<bool>)> {
+    let revert = numeric_header(response.metadata(), REVERT_HEADER).map(|flag| flag == 1);
+    response.map(|restore| (restore, revert))
+}
+
 /// Also returns the warnings.
 async fn send_tenant_restore(
     mut log: LogClient<Channel>,
@@ -409,6 +422,7 @@ impl StreamRestore {
             source: name(&restore.source)?,
             id: restore.id.map(StreamId::new),
             mode: Option::from(restore.mode()).ok_or_else(unknown)?,
+            revert: None,
             state: Option::from(restore.state()).ok_or_else(unknown)?,
             as_of: HybridTime::from_micros(restore.as_of),
             offsets: Offset::new(restore.first_readable)..Offset::new(restore.tail),

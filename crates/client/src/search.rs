@@ -3,11 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use duramen_proto::v1;
+use duramen_proto::{HELD_RECORDS_HEADER, HELD_SINCE_HEADER, v1};
 use duramen_types::batch::Record;
 use duramen_types::{HybridTime, Offset, StreamName};
 
 use crate::retry::Effect;
+use crate::stream_ids::numeric_header;
 use crate::{Client, Error};
 
 /// The options of [`Client::search`]. A record matches if it meets all conditions that are set.
@@ -87,6 +88,10 @@ pub struct SearchPage {
     pub is_trimmed: bool,
     /// Why this page or an earlier one may lack matches: records could not be decoded.
     pub incomplete: Option<String>,
+    /// The number of records that are not searched, because open transactions hold them back. Nodes before release 0.5.0 don't report it.
+    pub held_records: Option<u64>,
+    /// On the first page, if records are held back: none of them has an earlier log time.
+    pub held_since: Option<HybridTime>,
 }
 
 impl Client {
@@ -112,9 +117,12 @@ impl Client {
             compacted: options.compacted,
         };
         let page = self.call("searching a topic", Effect::None, request, |mut log, request| async move {
-            log.search(request).await
+            let response = log.search(request).await?;
+            let held_records = numeric_header(response.metadata(), HELD_RECORDS_HEADER);
+            let held_since = numeric_header(response.metadata(), HELD_SINCE_HEADER);
+            Ok(response.map(|page| (page, held_records, held_since)))
         });
-        let page = page.await?;
+        let (page, held_records, held_since) = page.await?;
         let offsets = page.start_offsets.into_iter().zip(page.end_offsets);
         Ok(SearchPage {
             records: page.records.into_iter().map(found_record).collect(),
@@ -125,6 +133,8 @@ impl Client {
             topic_version: page.topic_version,
             is_trimmed: page.trimmed,
             incomplete: page.incomplete,
+            held_records,
+            held_since: held_since.map(HybridTime::from_micros),
         })
     }
 }

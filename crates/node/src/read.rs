@@ -64,6 +64,13 @@ impl Default for ViewRequest {
     }
 }
 
+/// The transactions that a past read hides, because they were undecided at its time.
+#[derive(Debug, Clone, Copy)]
+struct Undecided {
+    time: HybridTime,
+    first: Offset,
+}
+
 /// An open read. It returns batches in order until it reaches its limits or the tail. A tailing read waits at the tail instead.
 #[derive(Debug)]
 pub struct ReadSession {
@@ -74,8 +81,7 @@ pub struct ReadSession {
     skipped_records: u64,
     follow: bool,
     view_time: Option<HybridTime>,
-    /// The time of a past read, if it hides transactions that were undecided then.
-    undecided_at: Option<HybridTime>,
+    undecided: Option<Undecided>,
     /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
     /// Limits the read to its tenant's rate.
@@ -202,12 +208,19 @@ impl ReadSession {
     /// The counterpart of [`Self::check_origin`] for a past read. No restore changes the past, but a transaction can have committed
     /// since the time of the earlier read.
     pub fn check_past_origin(&self, origin: ReadOrigin) -> Result<()> {
-        origin.check_undecided(&self.extent().name, self.undecided_at, self.position())
+        let time = self.undecided.map(|undecided| undecided.time);
+        origin.check_undecided(&self.extent().name, time, self.position())
+    }
+
+    /// For a past read that hides transactions which were undecided at its time: their first offset.
+    #[doc(hidden)]
+    pub fn first_undecided(&self) -> Option<Offset> {
+        self.undecided.map(|undecided| undecided.first)
     }
 
     /// An opaque number for the [`ReadOrigin`] of later reads and commits.
     pub fn stream_epoch(&self) -> u64 {
-        if let Some(time) = self.undecided_at {
+        if let Some(Undecided { time, .. }) = self.undecided {
             return positions::undecided_epoch(time);
         }
         positions::stream_epoch(&self.present().get(), self.reads.local.history.id(), self.extent().stream)

@@ -108,6 +108,7 @@ impl Searches {
             .frontier()
             .map(|position| if has_moved { PageToken { position, ..token } } else { token });
         page.incomplete = scan.incompleteness();
+        page.held_records = scan.held_records();
         page.next_page = next.as_ref().map(|next| next.encode(request));
         match (result, next) {
             (Err(error), _) if page.records.is_empty() => return Err(error),
@@ -156,6 +157,7 @@ impl Searches {
             page.offsets.resize(span.partition as usize, Default::default());
             page.offsets.push(span.offsets.clone());
         }
+        page.held_since = spans.iter().filter(|span| span.held_records > 0).map(|span| span.held_since).min();
         let images = token::images(&spans);
         let scan = Scan::new(self, &request.topic, spans, bounds.start, filter);
         let total_records = scan.remaining_records();

@@ -63,6 +63,16 @@ impl StreamHistory {
         page: Option<&str>,
         limit: usize,
     ) -> Result<StreamEvents> {
+        Ok(self.events_with_tails(stream, page, limit).await?.0)
+    }
+
+    /// Like [`Self::events`], and also returns the tail of each event's own partition. A topic's deletion has a total in its place.
+    pub(crate) async fn events_with_tails(
+        &self,
+        stream: &StreamRef,
+        page: Option<&str>,
+        limit: usize,
+    ) -> Result<(StreamEvents, Vec<Offset>)> {
         let before = page.map_or(Ok(u64::MAX), str::parse).map(HybridTime::from_micros);
         let before = before.map_err(|_| {
             Error::new(Code::InvalidArgument, "invalid page token; use the token of the previous page")
@@ -97,6 +107,7 @@ impl StreamHistory {
             }
         }
         let live = self.cluster.states().query(stream, TopicOf).await?;
+        let own_tails = BTreeMap::from_iter(events.iter().map(|event| (event.time, event.offsets.end)));
         if may_have_had_partitions(live, stream, &events) {
             for shard in self.local.shards.route_data_shards() {
                 let (found, complete_since) =
@@ -111,7 +122,13 @@ impl StreamHistory {
         // Events of different shards can have the same time, and must then share a page.
         let last = events.get(limit.saturating_sub(1));
         let limit = last.map_or(limit, |last| events.partition_point(|event| event.time >= last.time));
-        Ok(first_page(events, limit, since, |last| last.time.as_micros().to_string()))
+        let page = first_page(events, limit, since, |last| last.time.as_micros().to_string());
+        let tail = |event: &StreamEvent| match own_tails.get(&event.time) {
+            Some(tail) if event.stream == stream.name => *tail,
+            _ => event.offsets.end,
+        };
+        let tails = page.events.iter().map(tail).collect();
+        Ok((page, tails))
     }
 
     /// Completes the deletions of the partitions that a [rollback at feature level 2](partitions::period_without_decision) has removed.

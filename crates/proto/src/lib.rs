@@ -56,6 +56,19 @@ pub const GAPS_END_HEADER: &str = "duramen-gaps-end";
 /// That restore may have aborted records that a reader got before.
 pub const RESTORED_AT_HEADER: &str = "duramen-restored-at";
 
+/// Response header of a past read that omits transactions which were undecided at its time, with their first offset. They may have
+/// committed since, so a read of the present must continue there at the latest.
+pub const FIRST_UNDECIDED_HEADER: &str = "duramen-first-undecided";
+
+/// Response header of `Search` with the number of records that are not searched, because open transactions hold them back.
+pub const HELD_RECORDS_HEADER: &str = "duramen-held-records";
+
+/// Response header of the first page of a `Search` that has held records. None of them has an earlier log time.
+pub const HELD_SINCE_HEADER: &str = "duramen-held-since";
+
+/// Response header of `GetStreamRestore` and `CancelStreamRestore`. It is `1` for a revert, and `0` for any other restore.
+pub const REVERT_HEADER: &str = "duramen-revert";
+
 /// Request header that selects the view of a read: `compacted`, or the default `uncompacted`.
 pub const VIEW_HEADER: &str = "duramen-view";
 

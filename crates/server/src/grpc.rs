@@ -43,7 +43,7 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 47] = [
+const CALLS: [&str; 48] = [
     "duramen.v1.Log/AbortTransaction",
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
@@ -70,6 +70,7 @@ const CALLS: [&str; 47] = [
     "duramen.v1.Log/DescribeTopicCopies",
     "duramen.v1.Log/GetCursor",
     "duramen.v1.Log/GetStreamHistory",
+    "duramen.v1.Log/GetTopicHistory",
     "duramen.v1.Log/GetStreamRestore",
     "duramen.v1.Log/ListCursors",
     "duramen.v1.Log/ListDeletedStreams",

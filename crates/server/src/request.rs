@@ -7,8 +7,8 @@ use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result};
 use duramen_node::access::Guard;
 use duramen_node::{ReadOrigin, ReadSession, ViewRequest};
 use duramen_proto::{
-    GAPS_END_HEADER, RESTORED_AT_HEADER, SEEN_HEADER, SKIPPED_RECORDS_HEADER, STREAM_EPOCH_HEADER,
-    STREAM_ID_HEADER, TIME_HEADER, VIEW_HEADER, VIEW_TIME_HEADER,
+    FIRST_UNDECIDED_HEADER, GAPS_END_HEADER, RESTORED_AT_HEADER, SEEN_HEADER, SKIPPED_RECORDS_HEADER,
+    STREAM_EPOCH_HEADER, STREAM_ID_HEADER, TIME_HEADER, VIEW_HEADER, VIEW_TIME_HEADER,
 };
 use duramen_telemetry::continue_trace;
 use duramen_types::{Choice as _, HybridTime, ReadView, StreamId};
@@ -80,8 +80,11 @@ pub(crate) fn read_view(headers: &HeaderMap, parameter: Option<ReadView>) -> Res
     Ok(ViewRequest::new(view, time.map(HybridTime::from_micros)))
 }
 
+/// The names and values of response headers.
+pub(crate) type NumericHeaders = Vec<(&'static str, u64)>;
+
 /// The response headers of a read.
-pub(crate) fn read_headers(session: &ReadSession) -> Vec<(&'static str, u64)> {
+pub(crate) fn read_headers(session: &ReadSession) -> NumericHeaders {
     let mut headers = vec![
         (STREAM_ID_HEADER, session.extent().stream_id().get()),
         (STREAM_EPOCH_HEADER, session.stream_epoch()),
@@ -91,6 +94,7 @@ pub(crate) fn read_headers(session: &ReadSession) -> Vec<(&'static str, u64)> {
         headers.push((GAPS_END_HEADER, session.gaps_end().get()));
     }
     headers.extend(session.restored_at().map(|time| (RESTORED_AT_HEADER, time.as_micros())));
+    headers.extend(session.first_undecided().map(|offset| (FIRST_UNDECIDED_HEADER, offset.get())));
     if session.skipped_records() > 0 {
         headers.push((SKIPPED_RECORDS_HEADER, session.skipped_records()));
     }

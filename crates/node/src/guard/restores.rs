@@ -5,7 +5,7 @@ use duramen_api::{
     TenantRestorePage, TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
 use duramen_types::access::is_reserved;
-use duramen_types::{StreamId, StreamName, TenantName};
+use duramen_types::{Offset, StreamId, StreamName, TenantName};
 use futures::future::BoxFuture;
 
 use super::Right::{Admin, Append, Read};
@@ -150,13 +150,27 @@ impl Guard {
         page: Option<&str>,
         limit: usize,
     ) -> Result<StreamEvents> {
-        self.check_read(&[Read, Admin], stream, Some(()))?;
-        let mut page = self.node().stream_history(stream, page, limit).await?;
-        page.events
-            .iter_mut()
-            .filter_map(|event| event.restore.as_mut())
-            .for_each(|restore| self.redact(restore));
-        Ok(page)
+        Ok(self.topic_history(stream, page, limit).await?.0)
+    }
+
+    /// Like [`Self::stream_history`], and also returns the tail of each event's own partition.
+    #[doc(hidden)]
+    pub fn topic_history<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        page: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<(StreamEvents, Vec<Offset>)>> {
+        Box::pin(async move {
+            self.check_read(&[Read, Admin], stream, Some(()))?;
+            let history = &self.node().0.restores.history;
+            let (mut page, tails) = history.events_with_tails(stream, page, limit).await?;
+            page.events
+                .iter_mut()
+                .filter_map(|event| event.restore.as_mut())
+                .for_each(|restore| self.redact(restore));
+            Ok((page, tails))
+        })
     }
 
     /// One page of the deleted streams whose names start with `prefix` and sort after `after`.

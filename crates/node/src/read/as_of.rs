@@ -9,7 +9,7 @@ use duramen_api::{Code, Error, More, Result, StreamInfo, StreamPage, StreamRef};
 use duramen_replication::shard::{Checkpoint, Shard};
 use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
 use duramen_state::{Layout, Selection, Settlement, ShardState, Stream};
-use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, TenantName};
+use duramen_types::{Entry, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName};
 use futures::future::{BoxFuture, try_join_all};
 
 use super::Reads;
@@ -41,8 +41,8 @@ impl PastStream {
         self.state.layout(self.id)
     }
 
-    pub(super) fn has_undecided(&self) -> bool {
-        self.state.transactions().first_undecided.contains_key(&self.id)
+    pub(super) fn first_undecided(&self) -> Option<Offset> {
+        self.state.transactions().first_undecided.get(&self.id).copied()
     }
 
     pub(crate) fn stream(&self) -> &Stream {

@@ -20,7 +20,7 @@ use super::remote::{self, PausedReads, RemoteTail, RemoteTails, Target};
 use super::restore_times::RestoreTimes;
 use super::source::BatchSource;
 use super::trace::ReadTrace;
-use super::{Extent, ReadSession, Scope, ViewRequest, below_trim};
+use super::{Extent, ReadSession, Scope, Undecided, ViewRequest, below_trim};
 use crate::archiving::{ArchiveTask, ColdReader, ReadPurpose};
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, StateRef, select_stream};
@@ -209,7 +209,7 @@ impl Reads {
         };
         let mut session = self.session_of_past(name, &past_stream, first);
         session.present = Some(self.cluster.states().known_of(name).await?);
-        session.undecided_at = past_stream.has_undecided().then_some(time);
+        session.undecided = past_stream.first_undecided().map(|first| Undecided { time, first });
         session.start(from, first..tail, cursor, view).await?;
         Ok(session)
     }
@@ -377,7 +377,7 @@ impl Reads {
             skipped_records: 0,
             follow: false,
             view_time: None,
-            undecided_at: None,
+            undecided: None,
             opening: None,
             throttle: None,
             trace: ReadTrace::with(tracing::Span::none()),

@@ -94,6 +94,7 @@ pub(super) async fn read(
     throttle: &mut Throttle,
 ) -> Result<NewestRecords> {
     let selection = Mutex::new(Selection { limit, ..Selection::default() });
+    let held_records = spans.iter().map(|span| span.held_records).sum();
     let whole = |span: Arc<Span>| {
         let end = TopicPosition {
             time: last_time(&span.stream, &span.layout),
@@ -116,5 +117,6 @@ pub(super) async fn read(
     let mut newest = NewestRecords::default();
     newest.records = records.into_values().collect();
     newest.has_older = dropped.is_some();
+    newest.held_records = held_records;
     Ok(newest)
 }

@@ -92,6 +92,10 @@ impl Scan {
         self.merge.remaining().map(|(index, offsets)| self.sources[&index].span.layout.count(offsets)).sum()
     }
 
+    pub(super) fn held_records(&self) -> u64 {
+        self.sources.values().map(|source| source.span.held_records).sum()
+    }
+
     /// Why a match before the frontier may be missing.
     pub(super) fn incompleteness(&self) -> Option<String> {
         let (position, error) = self.first_unchecked.as_ref()?;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, SearchQuery, StreamInfo, TopicPosition};
 use duramen_replication::time::rfc3339;
-use duramen_state::Layout;
-use duramen_types::{HybridTime, Offset};
+use duramen_state::{Layout, ShardState};
+use duramen_types::{HybridTime, Offset, StreamId};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::catalog::PartitionInfo;
@@ -25,6 +25,10 @@ pub(super) struct Span {
     pub(super) layout: Layout,
     pub(super) partition: u32,
     pub(super) offsets: Range<Offset>,
+    /// The number of records before the search's end that open transactions hold back.
+    pub(super) held_records: u64,
+    /// A lower bound for their log times. It is zero if those transactions have just ended.
+    pub(super) held_since: HybridTime,
     /// A restore may have given the records up to this time their log times. It is zero if no restore is known.
     pub(super) restored: HybridTime,
 }
@@ -143,8 +147,18 @@ impl<'a> Bounds<'a> {
             RestoreTime::AtMost(bound) => bound.min(topic_restored),
         };
         let restored = restored.max(replaced);
-        Ok(Arc::new(Span { stream, layout, partition, offsets: start..end.min(stable).max(start), restored }))
+        let held_records = layout.count(stable..end.max(stable));
+        let held_since = opening_time(&state.get(), stream.id, stable).unwrap_or_default();
+        let offsets = start..end.min(stable).max(start);
+        Ok(Arc::new(Span { stream, layout, partition, offsets, held_records, held_since, restored }))
     }
+}
+
+/// When the transaction that holds a stream back at `stable` first wrote to the shard, if it is still open.
+fn opening_time(state: &ShardState, stream: StreamId, stable: Offset) -> Option<HybridTime> {
+    let open = &state.transactions().open;
+    let (first, key) = open.of_stream(stream).next()?;
+    (first <= stable).then(|| open.all()[&key].opened)
 }
 
 /// The latest log time that a restore has given to a readable record. Even a revert does that, if it takes compacted records.

@@ -163,7 +163,7 @@ pub struct Record {
 /// A record that was read from a stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredRecord {
-    /// The record's position in its stream. Only compaction and aborted transactions leave gaps.
+    /// The record's position in its stream. Compaction, aborted transactions, reverts and mirrors leave gaps.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// The record's timestamp, in milliseconds since 1970.
@@ -239,6 +239,7 @@ pub struct StreamInfo {
     #[prost(uint64, tag = "7")]
     pub created: u64,
     /// The hybrid time of the last append, in microseconds since 1970. It equals `created` until the first append.
+    /// From feature level 4, a revert leaves it unchanged, although it discards that append.
     #[prost(uint64, tag = "8")]
     pub last_append: u64,
     /// The first readable offset.
@@ -606,7 +607,7 @@ pub mod read_request {
 /// The next records of a read. A response without records is a heartbeat.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadResponse {
-    /// Batches in offset order, without gaps. Set only with READ_FORMAT_BATCHES, which is the default.
+    /// Batches in offset order. Set only with READ_FORMAT_BATCHES, which is the default.
     #[prost(message, repeated, tag = "1")]
     pub batches: ::prost::alloc::vec::Vec<StoredBatch>,
     /// Records in offset order. Set only with READ_FORMAT_RECORDS.
@@ -1269,6 +1270,26 @@ pub struct StreamEvents {
     /// The `page_token` for the next page. Empty on the last page.
     #[prost(string, tag = "3")]
     pub next_page_token: ::prost::alloc::string::String,
+}
+/// A page of a history.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicHistory {
+    /// The events.
+    #[prost(message, optional, tag = "1")]
+    pub page: ::core::option::Option<StreamEvents>,
+    /// The details of each event, in the same order.
+    #[prost(message, repeated, tag = "2")]
+    pub details: ::prost::alloc::vec::Vec<StreamEventDetails>,
+}
+/// Further details of an event.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamEventDetails {
+    /// The tail of the partition that the event names, at the time of the event. Unlike `tail`, it is always an offset.
+    #[prost(uint64, tag = "1")]
+    pub partition_tail: u64,
+    /// The event's restore is a revert. Its mode is then REPLACE.
+    #[prost(bool, tag = "2")]
+    pub revert: bool,
 }
 /// A request to create a topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2324,8 +2345,11 @@ pub mod log_client {
         /// A read from a cursor that a trim has passed starts at the first readable offset. The response header `duramen-skipped-records`
         /// then has the number of records in between.
         ///
-        /// The offsets of a compacted stream have gaps. To accept batches with fewer records than offsets, send the header
-        /// `duramen-gaps: 1`. Without it, a read of batches fails with `invalid_argument` at the first such batch. The header
+        /// A read with `as_of` omits the transactions that were undecided at that time. The response header `duramen-first-undecided`
+        /// then has their first offset. To continue in the present, start there if it is lower than `next_offset`.
+        ///
+        /// Compaction, aborted transactions, reverts and mirrors leave gaps in the offsets. To accept them, send the header
+        /// `duramen-gaps: 1`. Without it, a read of batches fails with `invalid_argument` at the first gap. The header
         /// `duramen-view: compacted` omits the records that compaction has removed. To resume such a read with the same records, send
         /// the response header `duramen-view-time` back.
         pub async fn read(
@@ -2831,7 +2855,8 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "RestoreTenant"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a restore of a stream. Fails with `unknown_stream` if the recovery window has none.
+        /// Returns a restore of a stream. Fails with `unknown_stream` if the recovery window has none. The response header
+        /// `duramen-revert` is 1 for a revert.
         pub async fn get_stream_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::StreamRestoreRequest>,
@@ -2920,6 +2945,28 @@ pub mod log_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.Log", "GetStreamHistory"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like GetStreamHistory, with further details of each event. Nodes before release 0.5.0 don't have it.
+        pub async fn get_topic_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStreamHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicHistory>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/GetTopicHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "GetTopicHistory"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. A page holds
@@ -3038,6 +3085,9 @@ pub mod log_client {
         }
         /// Searches all partitions of a topic for about a second, and returns the earliest matches first. Call it again until there is no
         /// next page. All pages see the topic as the first one did.
+        ///
+        /// The response header `duramen-held-records` counts the records that are not searched, because open transactions hold them
+        /// back. If there are any, `duramen-held-since` on the first page is a lower bound for their log times.
         pub async fn search(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchRequest>,
@@ -3362,8 +3412,11 @@ pub mod log_server {
         /// A read from a cursor that a trim has passed starts at the first readable offset. The response header `duramen-skipped-records`
         /// then has the number of records in between.
         ///
-        /// The offsets of a compacted stream have gaps. To accept batches with fewer records than offsets, send the header
-        /// `duramen-gaps: 1`. Without it, a read of batches fails with `invalid_argument` at the first such batch. The header
+        /// A read with `as_of` omits the transactions that were undecided at that time. The response header `duramen-first-undecided`
+        /// then has their first offset. To continue in the present, start there if it is lower than `next_offset`.
+        ///
+        /// Compaction, aborted transactions, reverts and mirrors leave gaps in the offsets. To accept them, send the header
+        /// `duramen-gaps: 1`. Without it, a read of batches fails with `invalid_argument` at the first gap. The header
         /// `duramen-view: compacted` omits the records that compaction has removed. To resume such a read with the same records, send
         /// the response header `duramen-view-time` back.
         async fn read(
@@ -3561,7 +3614,8 @@ pub mod log_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Returns a restore of a stream. Fails with `unknown_stream` if the recovery window has none.
+        /// Returns a restore of a stream. Fails with `unknown_stream` if the recovery window has none. The response header
+        /// `duramen-revert` is 1 for a revert.
         async fn get_stream_restore(
             &self,
             request: tonic::Request<super::StreamRestoreRequest>,
@@ -3590,6 +3644,13 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::GetStreamHistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::StreamEvents>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Like GetStreamHistory, with further details of each event. Nodes before release 0.5.0 don't have it.
+        async fn get_topic_history(
+            &self,
+            request: tonic::Request<super::GetStreamHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopicHistory>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. A page holds
@@ -3633,6 +3694,9 @@ pub mod log_server {
         }
         /// Searches all partitions of a topic for about a second, and returns the earliest matches first. Call it again until there is no
         /// next page. All pages see the topic as the first one did.
+        ///
+        /// The response header `duramen-held-records` counts the records that are not searched, because open transactions hold them
+        /// back. If there are any, `duramen-held-since` on the first page is a lower bound for their log times.
         async fn search(
             &self,
             request: tonic::Request<super::SearchRequest>,
@@ -5004,6 +5068,51 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetStreamHistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/GetTopicHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetTopicHistorySvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::GetStreamHistoryRequest>
+                    for GetTopicHistorySvc<T> {
+                        type Response = super::TopicHistory;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStreamHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::get_topic_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetTopicHistorySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

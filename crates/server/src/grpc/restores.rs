@@ -7,11 +7,12 @@ use duramen_api::{
     TenantRestoreRequest,
 };
 use duramen_node::access::Guard;
-use duramen_proto::v1;
+use duramen_proto::{REVERT_HEADER, v1};
 use duramen_types::{HybridTime, Offset, RestoreMode, StreamId, StreamName};
 
 use super::calls::traced_stream;
 use super::{convert, page};
+use crate::request::NumericHeaders;
 
 pub(super) async fn restore_stream(
     guard: Guard,
@@ -108,17 +109,23 @@ pub(super) async fn restore_tenant(
 pub(super) async fn get_stream_restore(
     guard: Guard,
     message: v1::StreamRestoreRequest,
-) -> Result<v1::StreamRestore> {
+) -> Result<(v1::StreamRestore, NumericHeaders)> {
     let stream = traced_stream(&message.tenant, &message.stream)?;
-    guard.stream_restore(&stream, message.id.map(StreamId::new)).await.map(restore)
+    guard.stream_restore(&stream, message.id.map(StreamId::new)).await.map(status)
 }
 
 pub(super) async fn cancel_stream_restore(
     guard: Guard,
     message: v1::StreamRestoreRequest,
-) -> Result<v1::StreamRestore> {
+) -> Result<(v1::StreamRestore, NumericHeaders)> {
     let stream = traced_stream(&message.tenant, &message.stream)?;
-    guard.cancel_stream_restore(&stream, message.id.map(StreamId::new)).await.map(restore)
+    guard.cancel_stream_restore(&stream, message.id.map(StreamId::new)).await.map(status)
+}
+
+/// The released message has no field that tells a revert from a rollback, so a header does.
+fn status(found: StreamRestore) -> (v1::StreamRestore, NumericHeaders) {
+    let is_revert = found.mode == RestoreMode::Revert;
+    (restore(found), vec![(REVERT_HEADER, is_revert.into())])
 }
 
 pub(super) async fn list_stream_restores(
@@ -143,6 +150,20 @@ pub(super) async fn get_stream_history(
         .stream_history(&stream, non_empty(&message.page_token), page::size(message.page_size))
         .await
         .map(events)
+}
+
+pub(super) async fn get_topic_history(
+    guard: Guard,
+    message: v1::GetStreamHistoryRequest,
+) -> Result<v1::TopicHistory> {
+    let stream = traced_stream(&message.tenant, &message.stream)?;
+    let (page, tails) =
+        guard.topic_history(&stream, non_empty(&message.page_token), page::size(message.page_size)).await?;
+    let details = page.events.iter().zip(tails).map(|(event, tail)| v1::StreamEventDetails {
+        partition_tail: tail.get(),
+        revert: event.restore.as_ref().is_some_and(|restore| restore.mode == RestoreMode::Revert),
+    });
+    Ok(v1::TopicHistory { details: details.collect(), page: Some(events(page)) })
 }
 
 pub(super) async fn list_deleted_streams(

@@ -2,12 +2,17 @@
 
 use duramen_api::{Decoded, FoundRecord, Result, SearchQuery, SearchRequest};
 use duramen_node::access::Guard;
-use duramen_proto::v1;
+use duramen_proto::{HELD_RECORDS_HEADER, HELD_SINCE_HEADER, v1};
 use duramen_types::{HybridTime, Offset};
 
 use super::calls::traced_stream;
+use crate::request::NumericHeaders;
 
-pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v1::SearchResponse> {
+/// The released response has no fields for the held records, so they are in headers.
+pub(super) async fn search(
+    guard: Guard,
+    message: v1::SearchRequest,
+) -> Result<(v1::SearchResponse, NumericHeaders)> {
     let topic = traced_stream(&message.tenant, &message.stream)?;
     let mut query = SearchQuery::default();
     query.key = message.key;
@@ -24,7 +29,9 @@ pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v
     query.compacted = message.compacted;
     let limit = message.limit.map_or(usize::MAX, |limit| limit as usize);
     let page = guard.search(SearchRequest { topic, query, limit, page: message.page_token }).await?;
-    Ok(v1::SearchResponse {
+    let mut headers = vec![(HELD_RECORDS_HEADER, page.held_records)];
+    headers.extend(page.held_since.map(|time| (HELD_SINCE_HEADER, time.as_micros())));
+    let response = v1::SearchResponse {
         records: page.records.into_iter().map(found_record).collect(),
         next_page_token: page.next_page,
         searched_records: page.searched_records,
@@ -34,7 +41,8 @@ pub(super) async fn search(guard: Guard, message: v1::SearchRequest) -> Result<v
         topic_version: page.topic_version,
         trimmed: page.is_trimmed,
         incomplete: page.incomplete,
-    })
+    };
+    Ok((response, headers))
 }
 
 fn found_record(FoundRecord { position, record, is_restored, decoded }: FoundRecord) -> v1::FoundRecord {

@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::framing::Incoming;
 use super::{calls, convert, error_status, read, session};
 use crate::edge::{Edge, mutation_with_timeout, query_with_timeout};
-use crate::request::{open_read, read_headers, read_origin, read_view, seen, span};
+use crate::request::{NumericHeaders, open_read, read_headers, read_origin, read_view, seen, span};
 
 type CallResult<T> = std::result::Result<Response<T>, Status>;
 
@@ -151,16 +151,13 @@ impl LogService {
                 calls::traced_stream(&message.tenant, &message.stream)?;
                 let (read, format) = convert::read(message, seen)?;
                 let session = open_read(&guard, read, previous?, view?).await?;
+                let headers = read_headers(&session);
                 Ok((
-                    read_headers(&session),
                     read::messages(edge, guard, session, format, follow, wants_notices, accepts_gaps),
+                    headers,
                 ))
             });
-        let (mut metadata, (headers, messages), extensions) = opened.await?.into_parts();
-        for (name, value) in headers {
-            metadata.insert(name, MetadataValue::from(value));
-        }
-        Ok(Response::from_parts(metadata, messages, extensions))
+        opened.await.map(with_numeric_headers)
     }
 }
 
@@ -194,6 +191,22 @@ fn add_warning_headers<M, T>(
         }
         Response::from_parts(metadata, message, extensions)
     }
+}
+
+/// Returns a function that moves a result's numbers into the response headers.
+fn add_numeric_headers<M, T>(
+    _: &Arc<Edge>,
+    _: &M,
+) -> impl FnOnce(Response<(T, NumericHeaders)>) -> Response<T> + use<M, T> {
+    with_numeric_headers
+}
+
+fn with_numeric_headers<T>(response: Response<(T, NumericHeaders)>) -> Response<T> {
+    let (mut metadata, (message, headers), extensions) = response.into_parts();
+    for (name, value) in headers {
+        metadata.insert(name, MetadataValue::from(value));
+    }
+    Response::from_parts(metadata, message, extensions)
 }
 
 /// Implements the generated trait. Each entry gives the method's name, its function in `calls.rs`, its [`Effect`], and optionally a
@@ -244,12 +257,13 @@ calls! {
     RestoreStream: restore_stream(v1::RestoreStreamRequest) -> v1::RestorePlan, Mutation;
     RestoreTopic: restore_topic(v1::RestoreTopicRequest) -> v1::TopicRestorePlan, Mutation;
     RestoreTenant: restore_tenant(v1::RestoreTenantRequest) -> v1::RestoreTenantResponse, Mutation, add_warning_headers;
-    GetStreamRestore: get_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, ReadOnly;
-    CancelStreamRestore: cancel_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, Mutation;
+    GetStreamRestore: get_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, ReadOnly, add_numeric_headers;
+    CancelStreamRestore: cancel_stream_restore(v1::StreamRestoreRequest) -> v1::StreamRestore, Mutation, add_numeric_headers;
     ListStreamRestores: list_stream_restores(v1::ListStreamRestoresRequest) -> v1::ListStreamRestoresResponse, ReadOnly;
     GetStreamHistory: get_stream_history(v1::GetStreamHistoryRequest) -> v1::StreamEvents, ReadOnly;
+    GetTopicHistory: get_topic_history(v1::GetStreamHistoryRequest) -> v1::TopicHistory, ReadOnly;
     ListDeletedStreams: list_deleted_streams(v1::ListDeletedStreamsRequest) -> v1::StreamEvents, ReadOnly;
-    Search: search(v1::SearchRequest) -> v1::SearchResponse, ReadOnly;
+    Search: search(v1::SearchRequest) -> v1::SearchResponse, ReadOnly, add_numeric_headers;
     ListGroups: list_groups(v1::ListGroupsRequest) -> v1::ListGroupsResponse, ReadOnly;
     DescribeGroup: describe_group(v1::GroupRequest) -> v1::GroupDescription, ReadOnly;
     ResetGroup: reset_group(v1::ResetGroupRequest) -> v1::GroupReset, Mutation;

@@ -27,7 +27,11 @@ struct StreamEventJson {
     just_before: u64,
     /// The first readable offset after the event, or before a deletion.
     first_readable: u64,
+    /// The tail at the time of the event. For the deletion of a topic, `tail - first_readable` is the total of all partitions.
     tail: u64,
+    /// In a history: the tail of the partition that `stream` names. Unlike `tail`, it is always an offset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition_tail: Option<u64>,
     /// For `trimmed`, the previous first readable offset.
     trimmed_from: Option<u64>,
     /// For `created` and `configured`, the new configuration.
@@ -56,6 +60,7 @@ impl From<StreamEvent> for StreamEventJson {
             just_before: event.just_before.as_micros(),
             first_readable: event.offsets.start.get(),
             tail: event.offsets.end.get(),
+            partition_tail: None,
             trimmed_from: event.trimmed_from.map(Offset::get),
             config: event.config.as_ref().map(Into::into),
             restore: event.restore.map(Into::into),
@@ -90,7 +95,12 @@ pub(super) async fn get_stream_history(
     Query(query): Query<PageQuery>,
 ) -> Result<Json<StreamEventsJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
-    Ok(Json(guard.stream_history(&stream, query.page.as_deref(), page_size(query.limit)?).await?.into()))
+    let (page, tails) = guard.topic_history(&stream, query.page.as_deref(), page_size(query.limit)?).await?;
+    let mut page = StreamEventsJson::from(page);
+    for (event, tail) in page.events.iter_mut().zip(tails) {
+        event.partition_tail = Some(tail.get());
+    }
+    Ok(Json(page))
 }
 
 /// The query parameters for listing deleted streams.

@@ -81,10 +81,15 @@ pub(super) struct ReadQuery {
 pub(crate) struct RecordsJson {
     /// The encoding of keys, values and header values in this response.
     encoding: Encoding,
-    /// The records in offset order. Only compaction and aborted transactions leave gaps.
+    /// The records in offset order. Compaction, aborted transactions, reverts and mirrors leave gaps.
     records: Vec<RecordOut>,
-    /// The value of `from` for the next page.
+    /// The value of `from` for the next page, with the same `as_of`. To continue at a later time or in the present, start at
+    /// `first_undecided` if that is lower.
     next_offset: u64,
+    /// With `as_of`: the first offset of the transactions that were undecided at that time. Their records are omitted, although they may
+    /// have committed since. It is absent if there were none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_undecided: Option<u64>,
     /// The offset that the next appended record will get, or the first offset of an open transaction. With `as_of`, this is the tail at that time.
     tail: u64,
     /// The first readable offset. With `as_of`, this is the first readable offset at that time.
@@ -124,7 +129,8 @@ pub(crate) struct PositionOut {
             ("duramen-stream-epoch" = u64, description = "An opaque number, to send together with the stream's id"),
             ("duramen-skipped-records" = u64, description = "The same number as `skipped_records`, if there is one"),
             ("duramen-view-time" = u64, description = "For a compacted read, a log time to send with the next page"),
-            ("duramen-gaps-end" = u64, description = "The offset before which compaction may have left gaps, if there is one"),
+            ("duramen-gaps-end" = u64, description = "The offset before which the stream may have gaps, if there is one"),
+            ("duramen-first-undecided" = u64, description = "The same number as `first_undecided`, if there is one"),
         )),
         (status = 404, description = "`unknown_stream`, `unknown_tenant` or `unknown_cursor`", body = ErrorBody),
         (status = 416, description = "`out_of_range` with `first_readable` and `tail`, or `not_covered`", body = ErrorBody),

@@ -139,14 +139,20 @@ pub(crate) struct SearchPageJson {
     total_records: u64,
     /// Why this page or an earlier one may lack matches: records could not be decoded.
     incomplete: Option<String>,
+    /// The number of records that are not searched, because open transactions hold them back. They may have earlier matches.
+    held_records: u64,
+    /// On the first page, if records are held back: none of them has an earlier log time.
+    held_since: Option<u64>,
 }
 
 /// A topic's newest records.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct NewestRecordsJson {
-    /// The records, ordered by `time`, `partition` and `offset`, without gaps.
+    /// The records, ordered by `time`, `partition` and `offset`. Only held records are missing between them.
     records: Vec<FoundRecordJson>,
     has_older: bool,
+    /// The number of records that are omitted, because open transactions hold them back.
+    held_records: u64,
 }
 
 /// Searches all partitions of a topic.
@@ -180,6 +186,8 @@ pub(super) async fn search(
         searched_records: page.searched_records,
         total_records: page.total_records,
         incomplete: page.incomplete,
+        held_records: page.held_records,
+        held_since: page.held_since.map(HybridTime::as_micros),
     }))
 }
 
@@ -215,6 +223,7 @@ pub(super) async fn read_newest(
     Ok(Json(NewestRecordsJson {
         records: encode(newest.records, parameters.encoding),
         has_older: newest.has_older,
+        held_records: newest.held_records,
     }))
 }
 

@@ -129,6 +129,7 @@ impl Page {
             encoding: self.encoding,
             records: Vec::new(),
             next_offset: self.next.unwrap_or(self.session.position().get()),
+            first_undecided: self.session.first_undecided().map(Offset::get),
             tail: tail.get(),
             first_readable: first.get(),
             skipped_records: skipped_records(&self.session),
