@@ -339,7 +339,7 @@ fn advice(error: &Error) -> String {
             return format!("read the new records, then retry{}", known("the tail", error.tail()));
         }
         ErrorCode::Fenced if error.to_string().contains("mirrors a Kafka topic") => {
-            "see `duramenctl mirror status`"
+            "see `duramenctl mirror status`; to restore the topic into Kafka, use `duramenctl mirror restore`"
         }
         ErrorCode::Fenced | ErrorCode::ProducerFenced => {
             "another writer has taken over the stream; find it, and stop one of the two writers"

@@ -12,7 +12,7 @@ use crate::catalog::{PAGE_SIZE, all_pages, time_json};
 use crate::connection::Connection;
 use crate::error::CommandError;
 use crate::output;
-use crate::restore::{Counts, restore_json, settings};
+use crate::restore::{Counts, requested_mode, restore_json, settings};
 
 pub async fn show(client: &Client, stream: &StreamName, to: &Connection) -> Result<(), CommandError> {
     let (mut events, since) =
@@ -99,7 +99,7 @@ fn details(event: &StreamEvent, counts: &Counts) -> String {
         (_, Some(from), _) => format!("offsets {from} to {}", event.offsets.start.get().saturating_sub(1)),
         (.., Some(restore)) => format!(
             "{} of {} as of {}: {}",
-            restore.mode,
+            requested_mode(restore),
             restore.source,
             when::format(restore.as_of),
             counts.describe(restore)
@@ -117,6 +117,7 @@ fn event_json(event: &StreamEvent, counts: &Counts) -> Value {
         "just_before": time_json(event.just_before),
         "first_readable": event.offsets.start,
         "tail": event.offsets.end,
+        "partition_tail": event.partition_tail,
         "trimmed_from": event.trimmed_from,
         "config": event.config,
         "restore": event.restore.as_ref().map(|restore| restore_json(restore, counts)),

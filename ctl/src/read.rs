@@ -238,6 +238,11 @@ async fn print(client: &Client, request: &Request, waiter: ResponseWaiter) -> Re
         eprintln!("{note}");
     }
     warn_of_skipped(reader.skipped_records());
+    if let Some(offset) = reader.first_undecided() {
+        eprintln!(
+            "note: this omits transactions that were undecided at that time. To continue in the present, read again from offset {offset}"
+        );
+    }
     let is_terminal = io::stdout().is_terminal();
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
     loop {

@@ -11,7 +11,7 @@ use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
 
 pub use self::counts::Counts;
 use self::counts::discarded;
-pub use self::print::{DRY_RUN_NOTICE, restore_json, settings};
+pub use self::print::{DRY_RUN_NOTICE, requested_mode, restore_json, settings};
 use crate::catalog::{PAGE_SIZE, all_pages, suggested};
 use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 use crate::confirm::confirm;
@@ -110,8 +110,8 @@ fn advise(error: CommandError, args: &StreamRestoreArgs) -> CommandError {
             "check the running restore with --status, or end it with --cancel"
         }
         None => {
-            "if clients have created it again, add --keep-new; otherwise restore a copy with --as NEW, or roll \
-             it back with --replace --as-of TIME; `duramenctl stream history` shows the times"
+            "to discard bad records, use --revert --as-of TIME; if clients have created a deleted stream again, add --keep-new; \
+             otherwise restore a copy with --as NEW, or roll it back with --replace; `duramenctl stream history` shows the times"
         }
     };
     let unknown = "look for the stream with `duramenctl stream list --deleted` or `duramenctl stream list --as-of TIME`";

@@ -12,7 +12,7 @@ use crate::connection::Connection;
 use crate::error::{CommandError, OLD_NODE_ADVICE};
 use crate::progress::Progress;
 use crate::read::{SLOW_READ_REASONS, choose_format, print_found};
-use crate::transaction::{HeldRecords, find_held_records};
+use crate::transaction::HeldRecords;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
 
 /// Requests one page.
@@ -66,14 +66,18 @@ pub async fn run(
         result = search.print_matches(client, format, &waiter) => result,
         Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::failed("interrupted", "stopped searching", "the results are incomplete")),
     };
-    if result.is_ok() && args.as_of.is_none() {
-        search.held = find_held_records(client, &args.topic).await;
-    }
     if result.is_ok() || search.total > 0 {
         search.summarise();
+    } else if !to.as_json {
+        search.warn_of_held_records();
     }
     let advice = "check the name with `duramenctl stream list`; to search a deleted topic, add --as-of TIME";
-    result.map_err(|error| error.with_advice_for(ErrorCode::UnknownStream, advice))?;
+    // A closed pipe ends the search without an error, but must not hide that the printed matches are incomplete.
+    if let Err(error) = result
+        && error.exit != 0
+    {
+        return Err(error.with_advice_for(ErrorCode::UnknownStream, advice));
+    }
     search.incomplete.map_or(Ok(()), |reason| {
         let what = format!("matches may be missing, because {}", crate::output::visible(&reason));
         Err(CommandError::failed(
@@ -111,14 +115,18 @@ impl Search<'_> {
         waiter: &ResponseWaiter,
     ) -> Result<(), CommandError> {
         let progress = Progress::new("searched", "records", self.to.as_json);
+        let mut is_first_page = true;
         loop {
             self.options.limit = self.args.limit.and_then(|limit| u32::try_from(limit - self.matches).ok());
             let page = page(client, &self.args.topic, &self.options, waiter).await?;
+            if std::mem::take(&mut is_first_page) && self.args.as_of.is_none() {
+                self.held = HeldRecords::of(client, &self.args.topic, &page).await;
+            }
+            self.incomplete = self.incomplete.take().or(page.incomplete);
             progress.suspend(|| print_found(&page.records, format, true))?;
             self.matches += page.records.len() as u64;
             self.first = self.first.take().or(page.records.into_iter().next());
             self.is_trimmed |= page.is_trimmed;
-            self.incomplete = self.incomplete.take().or(page.incomplete);
             self.searched = page.searched_records;
             self.total = page.total_records;
             self.options.page = page.next;
@@ -129,11 +137,35 @@ impl Search<'_> {
         }
     }
 
+    /// The first match, unless the search may have missed an earlier one.
+    fn earliest_match(&self) -> Option<&FoundRecord> {
+        let first = self.first.as_ref()?;
+        let follows_held_records = self.held.as_ref().is_some_and(|held| held.since < first.time);
+        if self.args.token.is_some() || self.incomplete.is_some() || follows_held_records {
+            return None;
+        }
+        Some(first)
+    }
+
+    fn has_conditions(&self) -> bool {
+        let SearchOptions { key, header, contains, regex, undecodable, .. } = &self.options;
+        key.is_some() || header.is_some() || contains.is_some() || regex.is_some() || *undecodable
+    }
+
+    fn warn_of_held_records(&self) {
+        let Some(held) = &self.held else { return };
+        eprintln!("warning: the search ends early, because {}", held.describe(&self.args.topic));
+        if self.earliest_match().is_none() {
+            eprintln!(
+                "The held records may have the first match. Search again when the transaction has ended, or add --as-of now"
+            );
+        }
+    }
+
     fn summarise(&self) {
         let Self { matches, searched, total, .. } = *self;
         let token = &self.options.page;
-        // A continued or incomplete search may have had earlier matches.
-        let first = self.first.as_ref().filter(|_| self.args.token.is_none() && self.incomplete.is_none());
+        let first = self.earliest_match();
         if self.to.as_json {
             let original = first.filter(|first| !first.is_restored && !self.args.compacted);
             let just_before = original.map(|first| when::format(first.time.before(Duration::from_micros(1))));
@@ -150,9 +182,7 @@ impl Search<'_> {
             return eprintln!("{summary}");
         }
         eprintln!("found {} after searching {searched} of {total}", counted(matches, "record"));
-        self.held
-            .iter()
-            .for_each(|held| eprintln!("warning: the search ends early, because {}", held.message));
+        self.warn_of_held_records();
         token.iter().for_each(|token| eprintln!("To search the rest, add: --continue {token}"));
         match first {
             Some(first) if first.is_restored => eprintln!(
@@ -160,15 +190,16 @@ impl Search<'_> {
                  ones, add --as-of with a time before that restore"
             ),
             Some(_) if self.args.compacted => eprintln!(
-                "note: compacted records have lost their log times. To plan a rollback, search without --compacted"
+                "note: compacted records have lost their log times. To plan a revert, search without --compacted"
             ),
             // Other partitions may have earlier matches.
             Some(_) if self.args.topic.is_system() => {}
+            // It only lists records of the past, such as those that a revert has discarded.
+            Some(_) if self.args.as_of.is_some() && !self.has_conditions() => {}
             Some(first) => {
-                let options = format!("{} --replace --dry-run", as_of_just_before(first.time));
+                let options = format!("{} --revert --dry-run", as_of_just_before(first.time));
                 let command = suggested("stream restore", &self.args.topic, &options, self.to);
-                eprintln!("To plan a rollback to just before the first of them:\n  {command}");
-                eprintln!("With --revert instead of --replace, Kafka clients can keep running.");
+                eprintln!("To plan a revert to just before the first of them:\n  {command}");
                 let since = format!("--topic={} --since {}", self.args.topic, when::format(first.time));
                 eprintln!(
                     "To see who has consumed records from then on:\n  duramenctl group list {since}{}",
@@ -176,14 +207,16 @@ impl Search<'_> {
                 );
                 if self.is_trimmed {
                     eprintln!(
-                        "warning: that rollback also undoes later trims, whose records were not searched. First check that this \
-                         search finds nothing with {}",
+                        "warning: trimmed records were not searched, and --replace or --linked would undo later trims. Before you use \
+                         those, check that this search finds nothing with {}",
                         as_of_just_before(first.time)
                     );
                 }
             }
             None if matches == 0 && total > 0 && !self.args.decode && !self.args.undecodable => {
-                eprintln!("note: this searched the bytes. For Avro, Protobuf or integer keys, add --decode")
+                eprintln!(
+                    "note: this searched the bytes. For Avro, Protobuf, integer keys or JSON with \\u escapes, add --decode"
+                )
             }
             None => {}
         }

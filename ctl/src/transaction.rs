@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use duramen_client::{Client, ErrorCode, TransactionInfo, when};
-use duramen_types::{StreamName, counted};
+use duramen_client::{Client, ErrorCode, SearchOptions, SearchPage, TransactionInfo, when};
+use duramen_types::{HybridTime, StreamName, counted};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -34,37 +34,49 @@ pub async fn run(client: &Client, command: &TransactionCommand, to: &Connection)
 
 /// Tells a person why a read of the topic has ended early. It is only a hint, so failures are ignored.
 pub async fn note_held_records(client: &Client, stream: &StreamName, to: &Connection) {
-    if !to.as_json
-        && std::io::stderr().is_terminal()
-        && let Some(held) = find_held_records(client, stream).await
-    {
-        eprintln!("note: {}", held.message);
+    if to.as_json || !std::io::stderr().is_terminal() {
+        return;
+    }
+    let topic = stream.topic();
+    let mut options = SearchOptions::default();
+    options.limit = Some(0);
+    let Ok(Ok(page)) = timeout(NOTE_TIMEOUT, client.search(&topic, &options)).await else { return };
+    if let Some(held) = HeldRecords::of(client, &topic, &page).await {
+        eprintln!("note: {}", held.describe(&topic));
     }
 }
 
-/// The records of a topic that its oldest open transaction holds back.
+/// The records of a topic that open transactions hold back.
 pub struct HeldRecords {
     pub count: u64,
-    pub message: String,
+    /// None of them has an earlier log time. It is zero if that time is unknown.
+    pub since: HybridTime,
 }
 
-pub async fn find_held_records(client: &Client, stream: &StreamName) -> Option<HeldRecords> {
+impl HeldRecords {
+    /// The records that the search of this page omits, if there are any.
+    pub async fn of(client: &Client, topic: &StreamName, page: &SearchPage) -> Option<Self> {
+        let count = match page.held_records {
+            Some(count) => count,
+            None => count_in_listing(client, &topic.topic()).await?,
+        };
+        (count > 0).then_some(Self { count, since: page.held_since.unwrap_or_default() })
+    }
+
+    pub fn describe(&self, topic: &StreamName) -> String {
+        let records = counted(self.count, "record");
+        format!("an open transaction holds back {records} of {topic}; see `duramenctl transaction list`")
+    }
+}
+
+/// A lower bound for the held records, for a node of release 0.4.0. The listing omits the transactions that the token doesn't cover.
+async fn count_in_listing(client: &Client, topic: &StreamName) -> Option<u64> {
     let page = timeout(NOTE_TIMEOUT, client.list_transactions(PAGE_SIZE, None)).await.ok()?.ok()?;
-    let topic = stream.topic();
     let held = |open: &TransactionInfo| -> u64 {
-        open.partitions
-            .iter()
-            .filter(|partition| partition.topic == topic.as_str())
-            .map(|partition| partition.held_records)
-            .sum()
+        let own = open.partitions.iter().filter(|partition| partition.topic == topic.as_str());
+        own.map(|partition| partition.held_records).sum()
     };
-    let open = page.items.iter().filter(|open| held(open) > 0).min_by_key(|open| open.started)?;
-    let message = format!(
-        "the open transaction {} holds back {} of {topic}; see `duramenctl transaction list`",
-        visible(&open.transactional_id),
-        counted(held(open), "record")
-    );
-    Some(HeldRecords { count: held(open), message })
+    page.items.iter().map(held).max()
 }
 
 /// The oldest one is first.

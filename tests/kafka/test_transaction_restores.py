@@ -296,7 +296,7 @@ def test_linked_rollback_takes_back_a_chain_and_can_be_undone(node, client, appl
         zombie.commit()
 
     read, undo = (line.split()[1:] for line in output.splitlines()[-2:])
-    assert values_of(node.ctl("--json", *read)) == ["good", "bad"]
+    assert values_of(node.ctl("--json", *read)) == ["bad"] * len(PARTITIONS)
     node.ctl(*undo, "--yes")
     application.assert_has(["good", "bad"])
     downstream.assert_has(["bad"])

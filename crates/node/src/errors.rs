@@ -239,7 +239,8 @@ pub(crate) fn pending_partition(stream: &StreamRef) -> Error {
 pub(crate) fn mirrored(stream: &StreamRef) -> Error {
     let message = format!(
         "stream {stream} mirrors a Kafka topic, so only its mirror's current process may change it or its mirrored \
-         cursors; promote the topic first, or restore a copy under another name"
+         cursors; to get earlier records back, restore the topic into Kafka (`mirror restore`), or restore a copy under another \
+         name; only a promotion, which can't be undone, makes it writable"
     );
     Error::new(Code::Fenced, message)
 }

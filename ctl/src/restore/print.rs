@@ -37,8 +37,13 @@ pub fn settings(config: &StreamConfig) -> String {
     if set.is_empty() { "default settings".to_owned() } else { set.join(", ") }
 }
 
-fn summary(restore: &StreamRestore, counts: &Counts, mode: RestoreMode) -> Vec<(&'static str, String)> {
-    let mode = match mode {
+/// The mode, which tells a revert from a rollback.
+pub fn requested_mode(restore: &StreamRestore) -> RestoreMode {
+    if restore.revert == Some(true) { RestoreMode::Revert } else { restore.mode }
+}
+
+fn summary(restore: &StreamRestore, counts: &Counts) -> Vec<(&'static str, String)> {
+    let mode = match requested_mode(restore) {
         RestoreMode::Copy => format!("copy of {}", restore.source),
         mode => mode.to_string(),
     };
@@ -60,7 +65,7 @@ fn summary(restore: &StreamRestore, counts: &Counts, mode: RestoreMode) -> Vec<(
 
 pub fn plan(plan: &RestorePlan, counts: &Counts) -> Result {
     let restore = &plan.restore;
-    let mut fields = summary(restore, counts, if plan.revert { RestoreMode::Revert } else { restore.mode });
+    let mut fields = summary(restore, counts);
     for (label, names) in [("linked topics", &plan.linked_topics), ("linked groups", &plan.linked_groups)] {
         fields.extend((!names.is_empty()).then(|| (label, output::visible(&names.join(", ")))));
     }
@@ -207,15 +212,19 @@ pub fn outcome(
                     Ok(())
                 };
             }
-            let from = match restore.partitions {
-                1 => format!(" --from {}", restore.discarded.start),
-                _ => " --partition 0".to_owned(),
+            let read = match restore.partitions {
+                1 => suggested("read", stream, &format!("{as_of} --from {}", restore.discarded.start), to),
+                // Each partition has its own first discarded offset, but they share the log time.
+                _ => suggested(
+                    "search",
+                    stream,
+                    &format!("{as_of} --since {}", when::format(restore.as_of.next())),
+                    to,
+                ),
             };
-            let each = if restore.partitions > 1 { " in each partition" } else { "" };
             output::line(&format!(
-                "Discarded {}. Within the recovery window, you can read them{each}, or undo this restore:\n  {}\n  {undo}",
+                "Discarded {}. Within the recovery window, you can read them, or undo this restore:\n  {read}\n  {undo}",
                 discarded(restore),
-                suggested("read", stream, &format!("{as_of}{from}"), to),
             ))
         }
         _ => Ok(()),
@@ -226,7 +235,7 @@ pub fn status(restore: &StreamRestore, counts: &Counts, as_json: bool) -> Result
     if as_json {
         return output::json(&restore_json(restore, counts));
     }
-    let mut fields = summary(restore, counts, restore.mode);
+    let mut fields = summary(restore, counts);
     fields.extend([("state", restore.state.to_string()), ("copied", percent_copied(restore))]);
     if restore.state == RestoreState::Cancelled && restore.partitions > 1 {
         // The totals of a cancelled topic are unknown.
@@ -324,6 +333,7 @@ pub fn restore_json(restore: &StreamRestore, counts: &Counts) -> Value {
         "source": restore.source,
         "id": restore.id,
         "mode": restore.mode,
+        "revert": restore.revert,
         "state": restore.state,
         "as_of": time_json(restore.as_of),
         "first_readable": restore.offsets.start,

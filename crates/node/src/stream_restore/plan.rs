@@ -65,7 +65,7 @@ pub(super) fn name_taken(stream: &StreamRef) -> Error {
     Error::new(
         Code::StreamExists,
         format!(
-            "stream {stream} exists, so a restore must keep its new records (`keep_new`), replace it, or use another name"
+            "stream {stream} exists, so a restore must revert it, replace it, keep its new records (`keep_new`), or use another name"
         ),
     )
 }
