@@ -1,7 +1,10 @@
 """A mirror whose source is another node's Kafka port."""
 
+import time
+
 from mirrored import Mirror
 from node import Node
+from playwright.sync_api import expect
 from processes import wait_for, wait_until_equal
 
 
@@ -17,6 +20,10 @@ def test_mirrored_topic_shows_its_sync_point_and_pending_change(console, node, t
         console.review("mirrors")
         console.open(node, "stream?name=orders")
         console.shows("belongs to the mirror prod", "Pending change: trim", "kept", "up to 1 record")
+        console.open(node, f"restore?name=orders&at={time.time_ns() // 1000}")
+        console.shows("duramenctl mirror restore FILE orders")
+        expect(console.page.locator(".choices strong")).to_have_text(["Copy"])
+        console.review("restore-mirrored")
         source.kill()
         wait_for("the outage", lambda: source.kafka in (mirror.status()["waiting_for"] or ""))
         mirror.process.kill()
@@ -25,3 +32,8 @@ def test_mirrored_topic_shows_its_sync_point_and_pending_change(console, node, t
     console.open(node, "streams")
     console.shows(source.kafka, mirror.status()["state"])
     console.review("mirrors-stopped")
+    console.visit("")
+    console.shows("Check the mirror", f"prod is {mirror.status()['state']}")
+    console.review("overview-mirror-stopped")
+    console.visit("backups")
+    console.shows("Mirrors of Kafka", "1 pending change")

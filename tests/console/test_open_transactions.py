@@ -33,6 +33,17 @@ def test_transaction_that_holds_records_back_is_found_and_aborted(console, node,
     assert console.first_column()[:2] == ["0", "2"]
 
 
+def test_search_and_topic_page_count_the_held_records(console, node, client):
+    client.create("wide", 2)
+    RawProducer(client, "pay", timeout_ms=600_000).write("wide", "stuck")
+    node.append("wide", ["bad"])
+    for page in "stream?name=wide", "stream?name=wide&tab=search&text=bad":
+        console.open(node, page)
+        console.shows("An open transaction holds back 2 records")
+    console.shows("No readable record matches")
+    console.review("search-held")
+
+
 def test_live_tail_shows_a_commit_without_an_append(console, node, client):
     producer = RawProducer(client, "pay").write("orders", "pending")
     console.open(node, "stream?name=orders&live=1")
@@ -51,7 +62,7 @@ def test_linked_topics_are_rolled_back_together(console, node, client):
     console.shows("1 other topic")
     expect(console.button("Start the restore")).to_have_count(0)
     console.page.get_by_label("Transactions").select_option("linked")
-    console.shows("Also rolls back", "--linked")
+    console.shows("Also rolls back", "--revert --linked")
     console.enter("To confirm", "orders")
     console.shows("The restore has finished")
     assert read_committed(node, "orders") == read_committed(node, "totals") == ["good"]

@@ -31,6 +31,7 @@ const FILES: &[(&str, &str)] = files![
     "layout.css",
     "main.js",
     "pages/audit.js",
+    "pages/backup_mirrors.js",
     "pages/backup_problems.js",
     "pages/backup_state.js",
     "pages/backups.js",

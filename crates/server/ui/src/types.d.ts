@@ -102,6 +102,7 @@ export interface SearchPage {
   searched_records: number;
   total_records: number;
   incomplete: string | null;
+  held_records: number;
 }
 export interface RecordPage {
   records: LogRecord[];

@@ -1,11 +1,13 @@
 // The state of the backup, in plain words.
 
 /** @import { Tone } from "../components.js" */
+/** @import { Route } from "../route.js" */
 /** @import { ArchiveStatus, Encryption, Maintenance, Recovery } from "../types.js" */
 import { Api, ApiError, orError } from "../api.js";
 import { badge, card, facts, failure, muted, state } from "../components.js";
 import { h } from "../dom.js";
 import { SECOND, ago, counted, dateTime, duration, now, sentence, size } from "../format.js";
+import { describeMirrors, loadAllMirrors, mirrorWarning } from "./backup_mirrors.js";
 import { backupProblems } from "./backup_problems.js";
 
 const LATE_SECONDS = 60;
@@ -19,21 +21,21 @@ const WAIT_MS = 1500;
  * @template T
  */
 export class SlowRequest {
-  #path;
+  #load;
   /** @type {Promise<unknown> | null} */
   #pending = null;
   /** @type {T | ApiError | null} */
   #result = null;
   #received = -Infinity;
 
-  /** @param {string} path */
-  constructor(path) {
-    this.#path = path;
+  /** @param {string | ((api: Api) => Promise<T>)} source A path, or a function that makes several requests. */
+  constructor(source) {
+    this.#load = typeof source === "string" ? (/** @type {Api} */ api) => /** @type {Promise<T>} */ (api.get(source)) : source;
   }
 
   /** Returns the latest result, or `null` if there is no recent one. */
   async poll() {
-    this.#pending ??= orError(/** @type {Promise<T>} */ (new Api().get(this.#path))).then((result) => {
+    this.#pending ??= orError(this.#load(new Api())).then((result) => {
       [this.#pending, this.#result, this.#received] = [null, result, performance.now()];
     });
     await Promise.race([this.#pending, new Promise((resolve) => setTimeout(resolve, WAIT_MS))]);
@@ -47,6 +49,7 @@ const statusRequest = new SlowRequest("admin/archive/status");
 const recoveryRequest = new SlowRequest("admin/archive/recovery");
 /** @type {SlowRequest<Encryption>} */
 const encryptionRequest = new SlowRequest("admin/archive/encryption");
+const mirrorsRequest = new SlowRequest(loadAllMirrors);
 
 /**
  * @template T
@@ -71,11 +74,13 @@ export async function pollBackup() {
 }
 
 /**
+ * @param {Route} route
  * @param {boolean} hasMajority
  * @returns {Promise<{ tone: Tone, title: string, summary: string, card: Node }>}
  */
-export async function backupState(hasMajority = true) {
-  const { status, recovery, keys, problems } = await pollBackup();
+export async function backupState(route, hasMajority = true) {
+  const [{ status, recovery, keys, problems }, polledMirrors] = await Promise.all([pollBackup(), mirrorsRequest.poll()]);
+  const mirrors = orNull(polledMirrors) ?? [];
   if (noArchive) {
     const summary = "This node has no archive";
     return {
@@ -95,7 +100,8 @@ export async function backupState(hasMajority = true) {
   }
   const known = orNull(recovery);
   const isDoubtful = problems.some(({ tone }) => tone === "danger");
-  const [tone, title] = assess(status, keys && known, hasMajority);
+  const [tone, title] = assess(status, polledMirrors && keys && known, hasMajority);
+  const mirrorProblem = tone === "warning" ? null : mirrorWarning(mirrors);
   const summary = status.lag_seconds > 0 ? `${duration(Math.ceil(status.lag_seconds))} behind` : "Up to date";
   const lag =
     status.lag_seconds > 0
@@ -113,6 +119,7 @@ export async function backupState(hasMajority = true) {
         ? lag
         : [badge("danger", "Failing"), status.lag_seconds > 0 && lag, errors.slice(0, 3).map((message) => h("p", {}, sentence(message)))],
     ],
+    ["Mirrors of Kafka", mirrors.length > 0 && describeMirrors(route, mirrors)],
     ["Restorable", known ? range(known, isDoubtful) : unknown()],
     ["Last verification", known ? verification(known) : unknown()],
     ["Last drill", known ? drill(known) : unknown()],
@@ -120,7 +127,7 @@ export async function backupState(hasMajority = true) {
     ["Encryption", keys && keys.encrypted !== null ? encryption(keys) : unknown()],
     ["Location", [h("code", {}, status.url), ", branch ", h("code", {}, status.branch)]],
   ]);
-  return { tone, title, summary, ...problems[0], card: card("Backup", details) };
+  return { tone, title, summary, ...(problems[0] ?? mirrorProblem), card: card("Backup", details) };
 }
 
 /**

@@ -14,7 +14,7 @@ const branchRequest = new SlowRequest("admin/archive/branches");
 /** @type {Page} */
 export async function backups(api, route) {
   const pointRequest = /** @type {Promise<{ restore_points: RestorePoint[] }>} */ (api.get("v1/restore-points"));
-  const [backup, branches, points] = await Promise.all([backupState(), branchRequest.poll(), orError(pointRequest)]);
+  const [backup, branches, points] = await Promise.all([backupState(route), branchRequest.poll(), orError(pointRequest)]);
   if (points instanceof ApiError && points.code === "unauthenticated") throw points;
   const hasArchive = !(branches instanceof ApiError && branches.code === "invalid_argument");
   const body = [

@@ -1,19 +1,19 @@
-// The mirrors of Kafka clusters, as parts of the pages for streams.
+// The mirrors of Kafka clusters, as parts of the pages for streams and backups.
 
 /** @import { Api } from "../api.js" */
 /** @import { Route } from "../route.js" */
 /** @import { Mirror } from "../types.js" */
 import { ApiError, orError, tenantPath } from "../api.js";
-import { age, badge, card, link, notice, table } from "../components.js";
+import { age, badge, card, command, link, notice, table } from "../components.js";
 import { h } from "../dom.js";
-import { counted, dateTime, sentence, visible } from "../format.js";
+import { counted, dateTime, exactTime, sentence, shellWords, visible } from "../format.js";
 
 const SHOWN_CHANGES = 20;
 
 /**
  * The mirrors at the route's time. A token that covers only some streams sees none.
  * @param {Api} api
- * @param {Route} route
+ * @param {Pick<Route, "tenant" | "at">} route
  */
 export async function loadMirrors(api, { tenant, at }) {
   const load = async (/** @type {Route["at"]} */ time) => {
@@ -78,4 +78,20 @@ export function mirrorNotices(mirror, name) {
       .filter(({ topic }) => topic === name)
       .map(({ kind, detail }) => notice("warning", `Pending change: ${kind}`, visible(sentence(detail)), " To apply it, run ", accept())),
   ];
+}
+
+/**
+ * @param {Mirror} mirror
+ * @param {string} tenant
+ * @param {string} name
+ * @param {number} time
+ */
+export function restoreIntoKafka(mirror, tenant, name, time) {
+  const options = [`--tenant=${tenant}`, "--as-of", exactTime(time), "--dry-run"];
+  const words = name.startsWith("-") ? [...options, "--", "FILE", name] : ["FILE", name, ...options];
+  return card(
+    "Restore into Kafka",
+    h("p.footnote", {}, `This topic is the copy of a Kafka topic. FILE is the configuration of the mirror ${mirror.name}.`),
+    command(`duramenctl mirror restore ${shellWords(words)}`),
+  );
 }

@@ -31,7 +31,7 @@ export async function overview(api, route) {
   /** @type {NodeStatus} */
   const status = await api.get("status");
   throughput.add(status.node, await api.get("stats"));
-  const [backup, health] = await Promise.all([backupState(hasMajority(cluster)), healthRequest.poll()]);
+  const [backup, health] = await Promise.all([backupState(route, hasMajority(cluster)), healthRequest.poll()]);
   // The backup has its own tile and banner. The cluster's problems describe missing leaders too.
   const isRepeated = (/** @type {string} */ check) =>
     BACKUP_CHECKS.includes(check) || (check === "shards" && cluster.shards.some(({ leader }) => leader === null));

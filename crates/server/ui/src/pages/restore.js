@@ -6,6 +6,7 @@ import { Api, ApiError, orError, tenantPath, unless } from "../api.js";
 import { card, failure, heading, link, linkButton, muted, state, textForm } from "../components.js";
 import { h } from "../dom.js";
 import { describeBoth, differences, partitionOf, totals } from "../topics.js";
+import { loadMirrors, mirrorOf, restoreIntoKafka } from "./mirrors.js";
 import { confirmation } from "./restore_confirmation.js";
 import { chosenOptions, optionControls } from "./restore_options.js";
 import { describePlan, omittedRecords, trimNotice } from "./restore_plan.js";
@@ -33,11 +34,15 @@ export async function restore(api, route) {
       ],
     };
   }
-  const modes = possibleModes(shown, current, await isRecreated(api, route, shown, current));
+  const isMirrored = Boolean(mirrorOf(await loadMirrors(api, { tenant: route.tenant, at: null }), name));
+  const mirror = mirrorOf(await loadMirrors(api, route), name);
+  /** @type {RestoreMode[]} */
+  const modes = isMirrored ? ["copy"] : possibleModes(shown, current, await isRecreated(api, route, shown, current));
   // If the stream has changed since the link was made, a harmless restore must not turn into a rollback.
   const mode = modes.find((mode) => mode === (route.query.mode ?? (current ? null : "undelete")));
   const intro = [
     title,
+    mirror && restoreIntoKafka(mirror, route.tenant, name, at),
     h(
       "nav.choices",
       { "aria-label": "Kind of restore" },
@@ -50,7 +55,7 @@ export async function restore(api, route) {
     trimNotice(shown, mode),
   ];
   if (!mode) {
-    const why = route.query.mode && "The stream has changed, so the restore in this link is no longer possible.";
+    const why = route.query.mode && !isMirrored && "The stream has changed, so the restore in this link is no longer possible.";
     return {
       body: [
         ...intro,
@@ -121,7 +126,7 @@ function possibleModes(past, current, wasRecreated = false) {
   if (!current) return ["undelete", "copy"];
   if (wasRecreated) return ["undelete", "replace", "copy"];
   const wasTrimmed = totals(current.streams).first > totals(past.streams).first;
-  return wasTrimmed ? ["untrim", "replace", "revert", "copy"] : ["replace", "revert", "copy"];
+  return wasTrimmed ? ["untrim", "revert", "replace", "copy"] : ["revert", "replace", "copy"];
 }
 
 /**

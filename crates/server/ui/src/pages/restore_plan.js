@@ -25,7 +25,8 @@ export function describePlan(route, plan, past, current) {
   const cursors = [...new Set(partition_cursors.map(({ cursor }) => cursor))].sort();
   const changes = cursors.slice(0, SHOWN_CURSORS).map((name) => {
     const own = partition_cursors.filter(({ cursor }) => cursor === name);
-    return h("div", {}, h("bdi.mono", {}, visible(name)), ` ${describeCursor(own, partitions)}`);
+    const change = restore.revert ? describeMovePastGap(own, partitions) : describeCursor(own, partitions);
+    return h("div", {}, h("bdi.mono", {}, visible(name)), ` ${change}`);
   });
   const settings = Object.keys(config)
     .filter((name) => config[name] !== null)
@@ -69,6 +70,16 @@ export function describePlan(route, plan, past, current) {
 }
 
 /**
+ * A revert moves a cursor only from the gap to its end, so the distance is no number of skipped records.
+ * @param {CursorChange[]} changes
+ * @param {number} partitions
+ */
+function describeMovePastGap(changes, partitions) {
+  if (changes.length === 1) return `${describeCursor(changes, partitions)}, past the gap`;
+  return `moves past the gap in ${counted(changes.length, "partition")}, and misses no kept record`;
+}
+
+/**
  * Sums up the changes to one cursor in all partitions.
  * @param {CursorChange[]} changes
  * @param {number} partitions
@@ -81,15 +92,15 @@ function describeCursor(changes, partitions) {
     if (after === null) return `is deleted${where}`;
     return before === null ? `continues at ${number(after)}${where}` : `moves from ${number(before)} to ${number(after)}${where}`;
   }
-  /** @type {Map<string, [partitions: number, records: number]>} */
+  /** @type {Map<string, [partitions: number, offsets: number]>} */
   const effects = new Map();
   for (const { before, after } of changes) {
     const effect = after === null ? "is deleted" : before === null ? "is restored" : after < before ? "moves back" : "moves forward";
-    const [count, records] = effects.get(effect) ?? [0, 0];
-    effects.set(effect, [count + 1, records + (before === null || after === null ? 0 : Math.abs(after - before))]);
+    const [count, offsets] = effects.get(effect) ?? [0, 0];
+    effects.set(effect, [count + 1, offsets + (before === null || after === null ? 0 : Math.abs(after - before))]);
   }
   return [...effects]
-    .map(([effect, [count, records]]) => `${effect}${records ? ` by ${counted(records, "record")}` : ""} in ${counted(count, "partition")}`)
+    .map(([effect, [count, offsets]]) => `${effect}${offsets ? ` by ${counted(offsets, "offset")}` : ""} in ${counted(count, "partition")}`)
     .join(", and ");
 }
 

@@ -10,7 +10,7 @@ import { control, h } from "../dom.js";
 import { counted, exactTime, number, parseTime, sentence, visible } from "../format.js";
 import { PAGE_RECORDS } from "../paging.js";
 import { totals } from "../topics.js";
-import { recordTable } from "./topic_records.js";
+import { heldNotice, recordTable } from "./topic_records.js";
 
 const TRIMMED_NOTE =
   "Trimmed records were not searched, but a rollback undoes later trims. Search again at the time that you want to restore.";
@@ -82,12 +82,13 @@ export async function search(api, route, topic) {
     (found || !error) && progress(route, found),
     error && failure(error),
     found?.incomplete && notice("warning", "Matches may be missing.", visible(sentence(found.incomplete))),
+    heldNotice(route, found?.held_records ?? 0, "They were not searched, and may have the first match.", "warning"),
     Boolean(found?.records.length) && totals(topic.streams).first > 0 && h("div.footnote", {}, TRIMMED_NOTE),
     found?.records.length
       ? await recordTable(api, route, topic, found.records, true)
       : found?.next_page === null &&
         state(
-          found.incomplete ? "No readable record matches" : from ? "No later record matches" : "No record matches",
+          found.incomplete || found.held_records ? "No readable record matches" : from ? "No later record matches" : "No record matches",
           text.includes('": ') && "An opened record is shown with added spaces. Search for its text in the list.",
         ),
   ];
@@ -101,7 +102,7 @@ function progress(route, found) {
   const { records = [], searched_records: searched = 0, total_records: total = 0 } = found ?? {};
   const last = records[PAGE_RECORDS - 1];
   const hasMore = found?.next_page !== null;
-  const whole = route.query.from ? "the remaining" : "all";
+  const whole = route.query.from ? "the remaining" : found?.held_records ? "the readable" : "all";
   const summary = `Found ${counted(records.length, "record")} after searching ${hasMore ? `${number(searched)} of` : whole} ${number(total)}`;
   return toolbar(
     h("span", { role: "status" }, muted(found ? summary : "The search has not started")),

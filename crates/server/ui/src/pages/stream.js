@@ -64,7 +64,7 @@ export async function stream(api, route) {
       await summary(api, route, shown, Boolean(mirror)),
       at !== null && [
         h("span", {}, muted("Since then: "), differences(shown.streams, current?.streams ?? [])),
-        linkButton(route.to("restore", { name, mode: obviousMode(shown, current) }), "Restore to this time…", "primary"),
+        linkButton(route.to("restore", { name, mode: mirror ? null : obviousMode(shown, current) }), "Restore to this time…", "primary"),
       ],
     ),
     running,

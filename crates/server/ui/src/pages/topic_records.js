@@ -5,9 +5,9 @@
 /** @import { Route } from "../route.js" */
 /** @import { FoundRecord, SearchPage, Topic } from "../types.js" */
 import { tenantPath } from "../api.js";
-import { link, linkButton, muted, state, table, textForm, toolbar } from "../components.js";
+import { link, linkButton, muted, notice, state, table, textForm, toolbar } from "../components.js";
 import { h } from "../dom.js";
-import { number, parseTime, size, timestamp } from "../format.js";
+import { counted, number, parseTime, size, timestamp } from "../format.js";
 import { PAGE_RECORDS, reloadPeriod } from "../paging.js";
 import { partitionOf, totals } from "../topics.js";
 import { bytesOf, readablePreview } from "../values.js";
@@ -15,7 +15,7 @@ import { details, originOf } from "./record_details.js";
 
 const FIRST_POSITION = "0-0-0";
 
-/** @typedef {{ records: FoundRecord[], hasOlder: boolean, hasNewer: boolean }} Slice The oldest record is first. */
+/** @typedef {{ records: FoundRecord[], hasOlder: boolean, hasNewer: boolean, held: number }} Slice The oldest record is first. */
 
 /**
  * The page that is shown. Refreshes of the same view keep it, so that records don't move while they are being read.
@@ -39,7 +39,7 @@ export async function topicRecords(api, route, topic) {
   const sums = totals(topic.streams);
   const version = JSON.stringify([topic.streams[0].id, isLive ? [sums, reloadPeriod()] : sums.records > 0]);
   if (kept?.route !== route || kept.version !== version) kept = { route, version, slice: await readSlice(api, route) };
-  const { records, hasOlder, hasNewer } = kept.slice;
+  const { records, hasOlder, hasNewer, held } = kept.slice;
   const [first] = records;
   const last = records.at(-1);
   const start = first ? positionOf(first) : route.query.from;
@@ -71,6 +71,7 @@ export async function topicRecords(api, route, topic) {
       hasOlder && first && muted("There are older records than these."),
       buttons,
     ),
+    heldNotice(route, held, "They are not shown."),
     first
       ? await recordTable(api, pinned, topic, records, route.query.order !== "newest")
       : state(absence, isLive && "Waiting for new records…"),
@@ -85,16 +86,29 @@ export async function topicRecords(api, route, topic) {
 async function readSlice(api, { tenant, name, at, query: { from, before } }) {
   const path = tenantPath(tenant, "topics", name);
   if (!from) {
-    /** @type {{ records: FoundRecord[], has_older: boolean }} */
+    /** @type {{ records: FoundRecord[], has_older: boolean, held_records: number }} */
     const newest = await api.get(`${path}/newest`, { before, as_of: at, decode: "true", limit: PAGE_RECORDS });
-    return { records: newest.records, hasOlder: newest.has_older, hasNewer: Boolean(before) };
+    return { records: newest.records, hasOlder: newest.has_older, hasNewer: Boolean(before), held: newest.held_records };
   }
   for (let page = null; ;) {
     /** @type {SearchPage} */
     const found = await api.send("GET", `${path}/search`, { from, as_of: at, decode: "true", limit: PAGE_RECORDS, page });
     page = found.next_page;
-    if (found.records.length || !page) return { records: found.records, hasOlder: from !== FIRST_POSITION, hasNewer: page !== null };
+    if (found.records.length || !page)
+      return { records: found.records, hasOlder: from !== FIRST_POSITION, hasNewer: page !== null, held: found.held_records };
   }
+}
+
+/**
+ * Says that open transactions hold records back, if they do.
+ * @param {Route} route
+ * @param {number} held
+ * @param {string} consequence
+ * @param {"info" | "warning"} tone
+ */
+export function heldNotice(route, held, consequence, tone = "info") {
+  const title = `An open transaction holds back ${counted(held, "record")}.`;
+  return held > 0 && notice(tone, title, consequence, " ", link(route.to("transactions"), "Show the open transactions"));
 }
 
 /**
