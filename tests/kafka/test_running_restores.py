@@ -120,7 +120,7 @@ def test_undo_times_of_a_rollback_have_every_discarded_record(tmp_path, topic, l
         assert producer.flush(DEADLINE_SECONDS) == 0
         discarded = acknowledged - set(read_committed(node, topic))
         assert len(discarded) > 5 * PARTITIONS
-        [printed] = re.findall(r"duramenctl read \S+ --as-of (\S+)", output)
+        [printed] = re.findall(r"duramenctl search \S+ --as-of (\S+)", output)
         assert discarded <= set(read_committed(node, topic, "--as-of", printed))
 
         before = just_before_restore(node, topic)

@@ -55,7 +55,7 @@ def test_printed_time_has_the_discarded_records_of_every_partition(node, client,
     fill(client, topic, "good")
     good = now()
     fill(client, topic, "discarded")
-    [printed] = re.findall(r"duramenctl read \S+ --as-of (\S+)", node.ctl("stream", "restore", topic, "--as-of", good, mode, "--yes"))
+    [printed] = re.findall(r"duramenctl search \S+ --as-of (\S+)", node.ctl("stream", "restore", topic, "--as-of", good, mode, "--yes"))
     ended = node.ctl_json("stream", "restore", topic, "--status")[0]["ended"]
     node.ctl("archive", "flush")
     for time, expected in (printed, PARTITIONS), (ended, 0):
