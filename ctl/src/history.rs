@@ -62,10 +62,16 @@ pub async fn list_deleted(client: &Client, prefix: &str, to: &Connection) -> Res
         all_events(async |page| client.list_deleted_streams(prefix, PAGE_SIZE, page.as_deref()).await)
             .await?;
     let row = |event: &StreamEvent| {
-        vec![output::visible(&event.stream), removed_offsets(event).to_string(), when::format(event.time)]
+        let expired = if event.is_expired { " (expired)" } else { "" };
+        let deleted = format!("{}{expired}", when::format(event.time));
+        vec![output::visible(&event.stream), removed_offsets(event).to_string(), deleted]
     };
     if to.as_json {
-        return print_json(&events, &Counts::default());
+        return events.iter().try_for_each(|event| {
+            let mut shown = event_json(event, &Counts::default());
+            shown["expired"] = event.is_expired.into();
+            output::json(&shown)
+        });
     }
     print_table(&["stream", "offsets", "deleted"], events.iter().map(row).collect(), since)
 }

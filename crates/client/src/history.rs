@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 
-use duramen_proto::v1;
 use duramen_proto::v1::log_client::LogClient;
+use duramen_proto::{RETENTION_HORIZON_HEADER, v1};
 use duramen_types::{HybridTime, Offset, StreamConfig, StreamEventKind, StreamId, StreamName};
 use tonic::transport::Channel;
 
 use crate::retry::Effect;
+use crate::stream_ids::numeric_header;
 use crate::{Client, Error, Page, StreamRestore};
 
 /// An event in a stream's history.
@@ -26,6 +27,9 @@ pub struct StreamEvent {
     /// The tail of the partition that `stream` names, which is always an offset. Only a history from a node of release 0.5.0 or later
     /// has it.
     pub partition_tail: Option<Offset>,
+    /// In the list of deleted streams: the deletion precedes the archive's retention horizon, so no restore can undo it. Nodes before
+    /// release 0.5.0 don't report that.
+    pub is_expired: bool,
     /// The first readable offset before a trim.
     pub trimmed_from: Option<Offset>,
     /// The new settings, if the stream was created or configured.
@@ -85,12 +89,18 @@ impl Client {
             page_size,
             page_token,
         };
-        let page = self
+        let (page, horizon) = self
             .call(call, Effect::None, request, |mut log, request| async move {
-                log.list_deleted_streams(request).await
+                let response = log.list_deleted_streams(request).await?;
+                let horizon = numeric_header(response.metadata(), RETENTION_HORIZON_HEADER).unwrap_or(0);
+                Ok(response.map(|page| (page, HybridTime::from_micros(horizon))))
             })
             .await?;
-        StreamEvents::from_proto(call, page)
+        let mut events = StreamEvents::from_proto(call, page)?;
+        for event in &mut events.page.items {
+            event.is_expired = event.just_before < horizon;
+        }
+        Ok(events)
     }
 }
 
@@ -124,6 +134,7 @@ impl StreamEvents {
                 just_before: HybridTime::from_micros(event.just_before),
                 offsets: Offset::new(event.first_readable)..Offset::new(event.tail),
                 partition_tail: None,
+                is_expired: false,
                 trimmed_from: event.trimmed_from.map(Offset::new),
                 config: event.config.map(Into::into),
                 restore: event

@@ -69,6 +69,9 @@ pub const HELD_SINCE_HEADER: &str = "duramen-held-since";
 /// Response header of `GetStreamRestore` and `CancelStreamRestore`. It is `1` for a revert, and `0` for any other restore.
 pub const REVERT_HEADER: &str = "duramen-revert";
 
+/// Response header of `ListDeletedStreams`, with the archive's retention horizon or 0. A stream whose `just_before` is earlier has expired.
+pub const RETENTION_HORIZON_HEADER: &str = "duramen-retention-horizon";
+
 /// Request header that selects the view of a read: `compacted`, or the default `uncompacted`.
 pub const VIEW_HEADER: &str = "duramen-view";
 

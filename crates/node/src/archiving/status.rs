@@ -95,6 +95,11 @@ impl ArchiveTask {
             .map(|expiry| if time < expiry.earliest { time } else { time.after(expiry.window) })
     }
 
+    /// The earliest time that the node's branch can still restore, if the archive has a retention window.
+    pub(crate) fn retention_horizon(&self) -> Option<HybridTime> {
+        self.horizon.expiry().map(|expiry| expiry.earliest)
+    }
+
     /// Sets the archive's metrics. It sends no request.
     pub fn observe(&self, observed: &Observed) {
         let opened = self.context.opening.opened();

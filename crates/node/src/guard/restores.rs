@@ -191,6 +191,13 @@ impl Guard {
         })
     }
 
+    /// The time before which the archive's records have expired, or 0. A stream that was deleted earlier can't be restored.
+    #[doc(hidden)]
+    pub fn retention_horizon(&self) -> duramen_types::HybridTime {
+        let archive = self.node().0.local.archive.as_ref();
+        archive.and_then(|archive| archive.retention_horizon()).unwrap_or_default()
+    }
+
     /// The timeline of all streams that the token covers, or of one stream and its partitions.
     pub fn timeline<'a>(
         &'a self,

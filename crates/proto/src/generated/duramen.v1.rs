@@ -298,6 +298,7 @@ pub struct RestorePoint {
     #[prost(uint64, tag = "2")]
     pub time: u64,
     /// The restore point stays restorable at least until this time. Absent if the node knows of no archive expiry.
+    /// It equals `time` if the point has expired.
     #[prost(uint64, optional, tag = "3")]
     pub kept_until: ::core::option::Option<u64>,
 }
@@ -2971,6 +2972,8 @@ pub mod log_client {
         }
         /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. A page holds
         /// all deletions of its names, so it can exceed the page size. Requires feature level 2.
+        ///
+        /// A deletion has expired if its `just_before` precedes the response header `duramen-retention-horizon`.
         pub async fn list_deleted_streams(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDeletedStreamsRequest>,
@@ -3655,6 +3658,8 @@ pub mod log_server {
         }
         /// Lists the deletions within the recovery window that no restore has undone, sorted bytewise by stream name. A page holds
         /// all deletions of its names, so it can exceed the page size. Requires feature level 2.
+        ///
+        /// A deletion has expired if its `just_before` precedes the response header `duramen-retention-horizon`.
         async fn list_deleted_streams(
             &self,
             request: tonic::Request<super::ListDeletedStreamsRequest>,

@@ -7,7 +7,7 @@ use duramen_api::{
     TenantRestoreRequest,
 };
 use duramen_node::access::Guard;
-use duramen_proto::{REVERT_HEADER, v1};
+use duramen_proto::{RETENTION_HORIZON_HEADER, REVERT_HEADER, v1};
 use duramen_types::{HybridTime, Offset, RestoreMode, StreamId, StreamName};
 
 use super::calls::traced_stream;
@@ -169,12 +169,11 @@ pub(super) async fn get_topic_history(
 pub(super) async fn list_deleted_streams(
     guard: Guard,
     message: v1::ListDeletedStreamsRequest,
-) -> Result<v1::StreamEvents> {
+) -> Result<(v1::StreamEvents, NumericHeaders)> {
     let tenant = convert::tenant(&message.tenant)?;
-    guard
-        .deleted_streams(&tenant, &message.prefix, &message.page_token, page::size(message.page_size))
-        .await
-        .map(events)
+    let limit = page::size(message.page_size);
+    let page = guard.deleted_streams(&tenant, &message.prefix, &message.page_token, limit).await?;
+    Ok((events(page), vec![(RETENTION_HORIZON_HEADER, guard.retention_horizon().as_micros())]))
 }
 
 fn non_empty(text: &str) -> Option<&str> {

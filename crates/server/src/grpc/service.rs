@@ -262,7 +262,7 @@ calls! {
     ListStreamRestores: list_stream_restores(v1::ListStreamRestoresRequest) -> v1::ListStreamRestoresResponse, ReadOnly;
     GetStreamHistory: get_stream_history(v1::GetStreamHistoryRequest) -> v1::StreamEvents, ReadOnly;
     GetTopicHistory: get_topic_history(v1::GetStreamHistoryRequest) -> v1::TopicHistory, ReadOnly;
-    ListDeletedStreams: list_deleted_streams(v1::ListDeletedStreamsRequest) -> v1::StreamEvents, ReadOnly;
+    ListDeletedStreams: list_deleted_streams(v1::ListDeletedStreamsRequest) -> v1::StreamEvents, ReadOnly, add_numeric_headers;
     Search: search(v1::SearchRequest) -> v1::SearchResponse, ReadOnly, add_numeric_headers;
     ListGroups: list_groups(v1::ListGroupsRequest) -> v1::ListGroupsResponse, ReadOnly;
     DescribeGroup: describe_group(v1::GroupRequest) -> v1::GroupDescription, ReadOnly;

@@ -32,6 +32,9 @@ struct StreamEventJson {
     /// In a history: the tail of the partition that `stream` names. Unlike `tail`, it is always an offset.
     #[serde(skip_serializing_if = "Option::is_none")]
     partition_tail: Option<u64>,
+    /// In the list of deleted streams: whether the deletion precedes the archive's retention horizon, so that no restore can undo it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired: Option<bool>,
     /// For `trimmed`, the previous first readable offset.
     trimmed_from: Option<u64>,
     /// For `created` and `configured`, the new configuration.
@@ -61,6 +64,7 @@ impl From<StreamEvent> for StreamEventJson {
             first_readable: event.offsets.start.get(),
             tail: event.offsets.end.get(),
             partition_tail: None,
+            expired: None,
             trimmed_from: event.trimmed_from.map(Offset::get),
             config: event.config.as_ref().map(Into::into),
             restore: event.restore.map(Into::into),
@@ -134,7 +138,13 @@ pub(super) async fn list_deleted_streams(
 ) -> Result<Json<StreamEventsJson>, HttpError> {
     let tenant = TenantName::parse(&tenant)?;
     let after = query.page.unwrap_or_default();
-    Ok(Json(guard.deleted_streams(&tenant, &query.prefix, &after, page_size(query.limit)?).await?.into()))
+    let page = guard.deleted_streams(&tenant, &query.prefix, &after, page_size(query.limit)?).await?;
+    let mut page = StreamEventsJson::from(page);
+    let horizon = guard.retention_horizon().as_micros();
+    for event in &mut page.events {
+        event.expired = Some(event.just_before < horizon);
+    }
+    Ok(Json(page))
 }
 
 /// The query parameters of a timeline.

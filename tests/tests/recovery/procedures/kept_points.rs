@@ -25,6 +25,8 @@ fn kept_point_rejects_nodes_and_outlives_the_window() -> Result<()> {
     ensure!(!status.success() && output.contains("hydrate --copy"), "{output}");
 
     machine.run("duramenctl stream delete orders")?;
+    let list_deleted = || machine.run("duramenctl stream list --deleted --json");
+    ensure!(list_deleted()?.contains("\"expired\":false"));
     for _ in 0..3 {
         machine.run("echo 1 | duramenctl append other --ack archived; duramenctl archive snapshot")?;
     }
@@ -34,6 +36,7 @@ fn kept_point_rejects_nodes_and_outlives_the_window() -> Result<()> {
     let points =
         machine.run("duramenctl archive snapshot > /dev/null; duramenctl restore-point list --json")?;
     ensure!(points.contains("\"expired\":true"), "{points}");
+    ensure!(list_deleted()?.contains("\"expired\":true"));
 
     let output = machine.run(&inspect)?;
     ensure!(output.lines().filter(|line| line.contains("\"offset\"")).count() == 20, "{output}");
