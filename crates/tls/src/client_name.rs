@@ -74,7 +74,12 @@ impl ClientName {
         match self {
             Self::Subject(text) => {
                 let name = (text.len() <= MAX_NAME_BYTES).then(|| to_rfc_4514(&text)?.parse::<Name>().ok());
-                name.flatten().map(|name| Self::Subject(name.to_string())).ok_or(InvalidClientName::Subject)
+                let name = name.flatten().ok_or(InvalidClientName::Subject)?.to_string();
+                // A type without a name is compared by its encoding, which keytool doesn't print.
+                if text.contains("OID.") && name.contains("=#") {
+                    return Err(InvalidClientName::Subject);
+                }
+                Ok(Self::Subject(name))
             }
             Self::Uri(uri) => {
                 let uri = uri.trim_start_matches("URI:").to_owned();
@@ -155,8 +160,8 @@ mod tests {
             ("", None),
             ("CN=T=a, T=Dr, GIVENNAME=A, SURNAME=B", Some("CN=T=a,TITLE=Dr,GN=A,SN=B")),
             ("title=Dr,GN=A,SN=B", Some("TITLE=Dr,GN=A,SN=B")),
-            ("OID.2.5.4.97=VATDE-1", Some("ORGANIZATIONIDENTIFIER=VATDE-1")),
-            ("organizationIdentifier=VATDE-1", Some("ORGANIZATIONIDENTIFIER=VATDE-1")),
+            ("OID.2.5.4.17=8000", Some("POSTALCODE=8000")),
+            ("OID.2.5.4.97=VATDE-1", None),
         ] {
             let found = ClientName::Subject(typed.to_owned()).normalised().ok();
             assert_eq!(
