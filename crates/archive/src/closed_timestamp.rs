@@ -321,18 +321,23 @@ impl ClosedTimeSearch {
         let keys =
             listed(view, &KeyRange { after: Some(key_at(&view.branch().name, from)), before: None }).await?;
         let mut rest = keys.as_slice();
-        while let Some((key, ..)) = rest.get(rest.len() / 2) {
-            let (before, after) = rest.split_at(rest.len() / 2);
-            let found = match Closed::read(view.store(), &view.branch().name, key).await {
-                Err(error) if error.is_damage() => None,
-                read => Some(read?),
-            };
-            let end = self.ends.get(&shard).copied().unwrap_or_default();
-            let usable =
-                found.filter(|found| found.shards.iter().any(|item| item.shard == shard && item.end <= end));
-            rest = if usable.is_some() { after.get(1..).unwrap_or_default() } else { before };
-            if let Some(found) = usable {
-                self.apply(key, &found);
+        let end = self.ends.get(&shard).copied().unwrap_or_default();
+        while !rest.is_empty() {
+            let (before, mut after) = rest.split_at(rest.len() / 2);
+            rest = before;
+            // In a cluster, an object has only the shards that its node leads, so the next one with this shard decides.
+            while let Some(((key, ..), later)) = after.split_first() {
+                after = later;
+                let found = match Closed::read(view.store(), &view.branch().name, key).await {
+                    Err(error) if error.is_damage() => continue,
+                    read => read?,
+                };
+                let Some(item) = found.shards.iter().find(|item| item.shard == shard) else { continue };
+                if item.end <= end {
+                    self.apply(key, &found);
+                    rest = after;
+                }
+                break;
             }
         }
         Ok(())

@@ -245,6 +245,24 @@ async fn closed_timestamps_are_limited_by_the_archived_ends() {
 }
 
 #[tokio::test]
+async fn shard_before_a_gap_is_closed_by_its_own_leader() {
+    let (store, main) = archive().await;
+    for _ in 0..3 {
+        extend(main.log(ONE).await.unwrap()).await.unwrap();
+    }
+    let number = duramen_types::ManifestNumber::new(1);
+    store.delete(&ObjectKey::Manifest { branch: name("main"), shard: ONE, number }).await.unwrap();
+    for time in [100, 200, 300, 400, 500] {
+        write_closed(&store, 1, &[(1, if time < 400 { 2 } else { 4 }, time)]).await;
+        for node in 2..6 {
+            write_closed(&store, node, &[(0, 0, time + node), (2, 0, time + node)]).await;
+        }
+    }
+    let main = BranchView::open(&store, &name("main")).await.unwrap();
+    assert_eq!(ClosedTimes::of(&main).await.unwrap().shards[&ONE], at(300));
+}
+
+#[tokio::test]
 async fn stalled_closed_timestamp_costs_no_extra_requests() {
     let (store, main) = archive().await;
     let responses = || store.requests().map(|(_, count)| count.answered).sum::<u64>();
