@@ -139,8 +139,7 @@ async fn secured_cluster_upgrades_rolls_back_and_finalizes() -> Result<()> {
     outdated.kill_9()?;
     let empty = cluster.directory.path().join("empty");
     let mut joining = old_on(&empty).spawn()?;
-    let has_reason =
-        |line: &str| (line.contains("feature level 4") && line.contains("newer than 0.4.0")).then_some(());
+    let has_reason = |line: &str| (line.contains("feature level 4") && line.contains("0.5.0")).then_some(());
     joining.wait_for_line(Deadline::after_secs(TIMEOUT_SECONDS), has_reason)?;
     joining.kill_9()?;
     ensure!(!empty.join("node.json").exists(), "the old release has joined");

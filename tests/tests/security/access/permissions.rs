@@ -28,7 +28,8 @@ fn allowed(call: &str) -> Result<&'static str> {
         "listmirrors" | "describemirrors" | "describetopiccopies" => "read admin",
         "getactivity" | "listgroups" | "describegroup" | "listtransactions" => "read admin",
         "cancelstreamrestore" | "resetgroup" | "deletegroup" | "aborttransaction" => "admin",
-        "getstreamrestore" | "liststreamrestores" | "getstreamhistory" | "listdeletedstreams" => "read admin",
+        "getstreamrestore" | "liststreamrestores" | "listdeletedstreams" => "read admin",
+        "getstreamhistory" | "gettopichistory" => "read admin",
         _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
     })
 }
