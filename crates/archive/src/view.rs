@@ -203,12 +203,15 @@ impl BranchView {
         Ok(found)
     }
 
-    /// Whether the last manifest that this view has read of its own branch is missing from the store, or was replaced. Costs one request,
-    /// or none if the view has read no manifest of the shard.
+    /// Whether the last manifest that this view has read of its own branch is missing from the store, or was replaced, or if the view ends
+    /// at a missing manifest. Costs at most one request.
     #[doc(hidden)]
     pub async fn has_lost_end(&self, shard: ShardId) -> Result<bool> {
         let own = self.inner.logs.last().and_then(|logs| logs.get(usize::from(shard.get())));
         let Some(log) = own.and_then(OnceCell::get) else { return Ok(false) };
+        if matches!(log.check_whole(), Err(crate::Error::MissingManifest { .. })) {
+            return Ok(true);
+        }
         match log.check_end().await {
             Err(crate::Error::Gap { .. }) => Ok(true),
             checked => checked.map(|()| false),

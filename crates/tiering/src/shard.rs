@@ -130,6 +130,12 @@ impl ShardArchiver {
         &self.boundary
     }
 
+    /// Whether the manifest log has gone back, and [`Self::reload`] has not succeeded since.
+    #[doc(hidden)]
+    pub fn is_ahead_of_manifests(&self) -> bool {
+        self.log.tip().end < self.end()
+    }
+
     /// The number of the latest manifest.
     pub fn manifest(&self) -> Option<ManifestNumber> {
         self.log.next_number().previous()
@@ -306,6 +312,15 @@ impl ShardArchiver {
     /// If the store was emptied or replaced, a new manifest there would be useless, yet its entries would count as archived.
     #[doc(hidden)]
     pub async fn check_store(&self) -> duramen_archive::Result<()> {
+        if self.is_ahead_of_manifests() {
+            let reason =
+                format!("the manifests end at index {} instead of {}", self.log.tip().end, self.end());
+            return Err(duramen_archive::Error::Gap {
+                branch: self.log.branch().clone(),
+                shard: self.shard,
+                reason,
+            });
+        }
         if self.manifest().is_some() {
             return self.log.check_end().await;
         }

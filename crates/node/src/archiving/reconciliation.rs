@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
+use duramen_tiering::ShardArchiver;
 use duramen_types::{Index, ShardId};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
@@ -20,10 +21,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 enum RewindError {
-    #[error(
-        "it ends at index {stored}, but this node's WAL begins at index {local}; put the missing objects back, or see \"Bucket lost\" in \
-         the runbook"
-    )]
+    #[error("it ends at index {stored}, but this node's WAL begins at index {local}")]
     Purged { stored: Index, local: Index },
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -47,7 +45,7 @@ impl ArchiveTask {
     }
 
     async fn reconcile_shard(&self, opened: &OpenArchive, id: ShardId) -> Result<()> {
-        if !matches!(timeout(LOOKUP_TIMEOUT, opened.view.has_lost_end(id)).await, Ok(Ok(true))) {
+        if !matches!(timeout(LOOKUP_TIMEOUT, needs_rewind(opened, id)).await, Ok(Ok(true))) {
             return Ok(());
         }
         let Err(error) = self.rewind(opened, id).await else { return Ok(()) };
@@ -56,7 +54,8 @@ impl ArchiveTask {
             return Ok(());
         }
         let message = format!(
-            "the archive at {} has lost entries of shard {id}, which can't be uploaded again: {error}",
+            "the archive at {} has lost entries of shard {id}, which can't be uploaded again: {error}. Put the missing objects back, or \
+             see \"Bucket lost\" in the runbook",
             self.url()
         );
         Err(Error::new(Code::Unavailable, message))
@@ -90,4 +89,14 @@ impl ArchiveTask {
         let _ = self.uploads.cut(opened, shard, lost_end, UploadTrigger::AnyEntry).await;
         Ok(())
     }
+}
+
+/// Whether the store has lost the shard's end, or an earlier rewind has failed halfway.
+async fn needs_rewind(opened: &OpenArchive, id: ShardId) -> duramen_archive::Result<bool> {
+    if opened.view.has_lost_end(id).await? {
+        return Ok(true);
+    }
+    let Some(open) = opened.shards.get(&id) else { return Ok(false) };
+    let slot = open.archiver.lock().await;
+    Ok(slot.archiver.as_ref().is_some_and(ShardArchiver::is_ahead_of_manifests))
 }
