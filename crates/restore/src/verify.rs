@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use duramen_archive::{
-    Branch, BranchView, Depth, Floor, FormatError, Identity, ObjectKey, Owner, SegmentError, Store, Verdict,
-    VerifiedShard,
+    Branch, BranchView, Depth, Floor, FormatError, Identity, ObjectKey, Owner, Rewritten, SegmentError,
+    Store, Verdict, VerifiedShard,
 };
 use duramen_failpoint::Point;
 use duramen_types::{BranchName, Index, ShardId};
@@ -61,6 +61,9 @@ impl VerifyOptions {
 
 /// The limit on verification passes if the findings differ from pass to pass.
 const MAX_PASSES: usize = 4;
+
+/// The finding for an object that doesn't exist.
+const MISSING: &str = "missing";
 
 /// The result of a verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -108,6 +111,32 @@ impl VerifyContext {
 
     pub(crate) fn add_finding(&self, key: impl ToString, problem: impl Into<String>) {
         self.found.lock().insert((key.to_string(), problem.into()));
+    }
+
+    /// Whether `key` was found missing, and nothing is known to refer to it.
+    pub(crate) fn lacks(&self, key: &ObjectKey) -> bool {
+        self.found.lock().contains(&(key.to_string(), MISSING.to_owned()))
+    }
+
+    /// If `key` was found missing, adds the object that refers to it to the finding.
+    pub(crate) fn name_referrer(&self, key: &ObjectKey, referrer: &ObjectKey) {
+        let mut found = self.found.lock();
+        if found.remove(&(key.to_string(), MISSING.to_owned())) {
+            found.insert((key.to_string(), format!("{MISSING}, although {referrer} refers to it")));
+        }
+    }
+
+    /// Names the horizon of each missing object under `merged/`, if the archive is complete without that horizon because no sweep has
+    /// followed it.
+    fn name_unswept_horizons(&self) {
+        let Some(floor) = &self.floor else { return };
+        for key in self.keys_found().iter().filter_map(|key| ObjectKey::parse(key)) {
+            if let Some(Rewritten { horizon, .. }) = Rewritten::at(&key)
+                && horizon > floor.swept()
+            {
+                self.name_referrer(&key, &ObjectKey::Floor { number: horizon });
+            }
+        }
     }
 
     /// Whether the key is of a manifest, checkpoint or closed-timestamp object that is no longer needed.
@@ -216,7 +245,7 @@ fn is_newer_document(error: &duramen_archive::Error) -> bool {
 fn describe_error(error: &duramen_archive::Error) -> String {
     use duramen_archive::Error as E;
     match error {
-        E::Missing(_) => "missing".to_owned(),
+        E::Missing(_) => MISSING.to_owned(),
         E::MissingManifest { later, .. } => format!("missing, although {later} exists"),
         E::WrongSize { expected, found, .. } => {
             format!("truncated or replaced: it has {found} bytes instead of {expected}")
@@ -338,6 +367,7 @@ async fn run_pass(
     let shards = match view {
         Some(view) => {
             let shards = verify_shards(&context, &view).await?;
+            context.name_unswept_horizons();
             context.find_missing().await?;
             shards
         }

@@ -308,6 +308,13 @@ fn verify_report(report: &VerifyReport) -> String {
     for finding in &verdict.findings {
         line!(text, "{}: {}", finding.key, finding.problem);
     }
+    if !verdict.is_clean() {
+        line!(
+            text,
+            "hint: put these objects back from a copy. If the bucket was itself recovered from a copy, leave the nodes running, and see \
+             \"Bucket lost\" in the runbook"
+        );
+    }
     let objects = counted(verdict.objects, "object");
     let bytes = size(verdict.bytes);
     let result = match verdict.findings.len() {

@@ -338,6 +338,7 @@ impl ShardWalk<'_> {
         for snapshot in &manifest.snapshots {
             if end.is_none_or(|end| snapshot.index <= end) {
                 self.snapshot(&branch.name, snapshot, &key, self.tip.end).await?;
+                context.name_referrer(&snapshot.key(&branch.name, self.shard), &key);
             }
         }
         Ok(())
@@ -389,6 +390,7 @@ impl ShardWalk<'_> {
             self.prefetch.reset();
             self.replay.lose();
         } else if !self.segment(&key, &row, manifest, &[]).await? {
+            self.context.name_referrer(&key, manifest);
             self.replay.lose();
         }
         Ok(())

@@ -103,7 +103,8 @@ impl ShardWalk<'_> {
         }
         for (id, checkpoint) in referred {
             let key = ObjectKey::Page { branch: branch.name.clone(), shard: self.shard, id };
-            self.context.add_finding(key, format!("missing, although checkpoint {checkpoint} refers to it"));
+            let checkpoint = self.checkpoint_key(branch, checkpoint);
+            self.context.add_finding(key, format!("missing, although {checkpoint} refers to it"));
         }
         Ok(())
     }

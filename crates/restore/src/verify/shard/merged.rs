@@ -1,6 +1,6 @@
 //! Verifies the part of a shard that a base describes. The objects that it has replaced are not checked, because a sweep deletes them.
 
-use duramen_archive::{BaseRef, Branch, ObjectKey, Rewritten, SnapshotRow, ViewRow};
+use duramen_archive::{BaseRef, Branch, Floor, ObjectKey, Rewritten, SnapshotRow, ViewRow};
 use duramen_types::Index;
 
 use super::ShardWalk;
@@ -37,8 +37,26 @@ impl ShardWalk<'_> {
             (inside, later) =
                 later.split_at(later.partition_point(|snapshot| snapshot.index <= row.visible.end));
             self.base_row(&key, &row, inside).await?;
+            let snapshots = inside.iter().map(|snapshot| snapshot.key(&row.branch, self.shard));
+            for object in snapshots.chain([row.key()]) {
+                // A rewritten object names its own horizon.
+                if Rewritten::at(&object).is_none() && context.lacks(&object) && self.has_manifest(&row).await
+                {
+                    context.name_referrer(&object, &ObjectKey::Floor { number: base.horizon() });
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Whether no sweep can have deleted the manifest of a row that a base now lists.
+    async fn has_manifest(&self, row: &ViewRow) -> bool {
+        let swept = self.context.floor.as_ref().map_or(0, Floor::swept);
+        if swept == 0 {
+            return true;
+        }
+        let Ok(floor) = Floor::read(&self.context.store, swept).await else { return false };
+        floor.base(&row.branch, self.shard).is_none_or(|base| base.tip.end <= row.row.first)
     }
 
     async fn base_row(&mut self, base: &ObjectKey, row: &ViewRow, inside: &[SnapshotRow]) -> Result<()> {
