@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_archive::{
-    Branch, BranchView, DeletionMarker, History, Identity, Owner, ProbeOutcome, Random, Store,
+    Branch, BranchView, DeletionMarker, Floor, History, Identity, Owner, ProbeOutcome, Random, Store,
 };
 use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
 use duramen_replication::shard::{Checkpoint, ShardContext, seed};
 use duramen_state::ShardState;
+use duramen_text::when;
 use duramen_tiering::maintenance::host_new_archive;
-use duramen_types::{BranchName, Clock, ClusterId, FeatureLevel, Index, NodeId, ShardId};
+use duramen_types::{BranchName, Clock, ClusterId, FeatureLevel, HybridTime, Index, NodeId, ShardId};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, KeyIdFile, MEMBER_VERSION, NodeDescription};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::oneshot;
@@ -161,6 +162,9 @@ pub(super) async fn bind(
             // The restored states decide the level, once they are loaded.
             wanted.cut = Some(cut.time);
             level = FeatureLevel::BASE;
+            if !Branch::is_copy(&branch) {
+                Box::pin(warn_if_only_the_branch_keeps(&store, &branch, cut.time)).await;
+            }
         }
     }
     if DeletionMarker::read(&store, &branch).await?.is_some() {
@@ -182,6 +186,21 @@ pub(super) async fn bind(
     note_url(directory, url);
     let store = store.bound_to(identity.archive);
     Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
+}
+
+/// Warns before the first node takes over a branch whose `start` has expired in its parent, because that point in time then expires too.
+async fn warn_if_only_the_branch_keeps(store: &Store, branch: &BranchName, start: HybridTime) {
+    let Ok(Some(horizon)) = Floor::newest_readable(store).await else { return };
+    if horizon.has_window() && start < horizon.time && matches!(Owner::read(store, branch).await, Ok(None)) {
+        // The branch still has its first state at this time, and the horizon takes a whole window to pass it.
+        let now = when::format(store.clock().now());
+        tracing::warn!(
+            %branch,
+            start = %when::format(start),
+            "this branch begins before the retention horizon, and that point in time will expire now that a node runs on it. To keep it, \
+             run `duramen-restore branch {branch}-kept --branch {branch} --target-time {now} --keep` within the retention window"
+        );
+    }
 }
 
 /// Enables hosted maintenance in an archive without any history. That precedes the claim, so a crash can't skip it.
