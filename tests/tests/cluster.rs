@@ -3,7 +3,7 @@
 mod failover;
 mod local;
 mod rejections;
-mod safety;
+pub mod safety;
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

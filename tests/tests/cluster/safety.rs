@@ -15,16 +15,16 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
-const LAST_RECORD: &str = "the last acknowledged record";
+pub const LAST_RECORD: &str = "the last acknowledged record";
 
 /// A node that may never become ready, with an admin port that is chosen in advance.
-struct UnreadyNode {
+pub struct UnreadyNode {
     process: Process,
-    admin: String,
+    pub admin: String,
 }
 
 impl UnreadyNode {
-    fn spawn(settings: &NodeSettings) -> Result<Self> {
+    pub fn spawn(settings: &NodeSettings) -> Result<Self> {
         let admin = free_addresses::<1>()?[0].to_string();
         Ok(Self { process: settings.clone().set("listen.admin", &admin).spawn()?, admin })
     }
@@ -35,7 +35,7 @@ impl UnreadyNode {
     }
 
     /// Waits until `/ready` is 503 because of the check with this name.
-    fn wait_until_unready(&self, check: &str) -> Result<()> {
+    pub fn wait_until_unready(&self, check: &str) -> Result<()> {
         Deadline::after_secs(60).wait(|| {
             let (status, health) = self.get("/ready")?;
             let mut checks = health["checks"].as_array().into_iter().flatten();
@@ -72,7 +72,7 @@ fn read(cluster: &Cluster, at: usize) -> Result<String> {
 }
 
 /// Returns a cluster whose three nodes are all down, and in which only the first two have [`LAST_RECORD`].
-fn acknowledged_by_two() -> Result<Cluster> {
+pub fn acknowledged_by_two() -> Result<Cluster> {
     acknowledged_by_two_at(FeatureLevel::NEWEST)
 }
 
@@ -84,7 +84,7 @@ fn acknowledged_by_two_at(level: FeatureLevel) -> Result<Cluster> {
 }
 
 /// Returns a cluster whose third node has stopped before [`LAST_RECORD`], which has offset 1.
-fn running_on_two(level: FeatureLevel) -> Result<Cluster> {
+pub fn running_on_two(level: FeatureLevel) -> Result<Cluster> {
     let mut cluster = Cluster::with(|settings| {
         settings.set("archive.segment_age", "10m").set("cluster.level", &level.to_string())
     })?;
@@ -135,7 +135,7 @@ fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
 }
 
 /// The first node loses [`LAST_RECORD`] together with its sync mark, as after a power cut.
-fn cut_wal_tail(cluster: &Cluster) -> Result<()> {
+pub fn cut_wal_tail(cluster: &Cluster) -> Result<()> {
     let (file, bytes, at) = find_last(cluster.nodes[0].data())?;
     std::fs::write(&file, &bytes[..at])?;
     Ok(std::fs::remove_file(cluster.nodes[0].data().join("wal/synced"))?)

@@ -4,9 +4,14 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod erasure;
+mod gaps;
 mod kept_points;
 mod lost_bucket;
 mod lost_disk;
+mod restores;
+mod salvage;
+mod upkeep;
+mod versioned_bucket;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -18,13 +23,32 @@ use duramen_types::{Clock as _, SystemClock};
 /// The time in the pages' examples.
 const DOCUMENTED_TIME: &str = "2027-01-04T12:00:00Z";
 
-/// The blocks in one language of a section of a page in `docs/operations`, including those within lists.
-fn blocks(page: &str, heading: &str, language: &str) -> Result<Vec<String>> {
+/// A node that archives only on request, so that it writes nothing while a test replaces its objects.
+const ON_REQUEST: &str = "DURAMEN_ARCHIVE__SEGMENT_AGE=1h";
+const EXPORT: &str = "duramen-restore export orders --latest";
+const READ: &str = "duramenctl read orders --json";
+const LOSE_LAST_SEGMENT: &str = r#"rm "$(ls archive/main/shard-0001/segments/* | tail -n 1)""#;
+const LOSE_LAST_MANIFEST: &str = r#"rm "$(ls archive/main/shard-0001/manifest/* | tail -n 1)""#;
+
+/// A section of a page in `docs/operations`.
+fn section(page: &str, heading: &str) -> Result<String> {
     let content = text(&format!("docs/operations/{page}"));
     let (_, rest) = content
         .split_once(&format!("\n## {heading}\n"))
         .with_context(|| format!("{page} has no section {heading:?}"))?;
-    let section = rest.split_once("\n## ").map_or(rest, |(section, _)| section);
+    Ok(rest.split_once("\n## ").map_or(rest, |(section, _)| section).to_owned())
+}
+
+/// The first command within the prose of a section that begins with `start`.
+fn inline(page: &str, heading: &str, start: &str) -> Result<String> {
+    let section = section(page, heading)?;
+    let found = section.split('`').find(|code| code.starts_with(start));
+    Ok(found.with_context(|| format!("{heading:?} of {page} has no `{start}`"))?.to_owned())
+}
+
+/// The blocks in one language of a section, including those within lists.
+fn blocks(page: &str, heading: &str, language: &str) -> Result<Vec<String>> {
+    let section = section(page, heading)?;
     let fenced = section.split("```").skip(1).step_by(2);
     let blocks = Vec::from_iter(
         fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).map(str::to_owned),
@@ -46,6 +70,8 @@ struct Machine {
     root: tempfile::TempDir,
     clients: String,
     admin: String,
+    /// The replacements of the client and admin addresses that the pages give to a second node.
+    second: [String; 2],
     /// The replacement of [`DOCUMENTED_TIME`].
     time: String,
 }
@@ -68,10 +94,21 @@ impl Machine {
         Ok(machine)
     }
 
+    /// A machine without a node of its own, whose tools use a cluster member and its archive.
+    fn beside(member: &NodeProcess, admin: &str) -> Result<Self> {
+        let mut machine = Self::install()?;
+        member.client_url().trim_start_matches("http://").clone_into(&mut machine.clients);
+        admin.trim_start_matches("http://").clone_into(&mut machine.admin);
+        std::os::unix::fs::symlink(member.data().with_file_name("archive"), machine.path("archive"))?;
+        machine.configure(&format!("DURAMEN_ARCHIVE={}", machine.archive()))?;
+        Ok(machine)
+    }
+
     fn install() -> Result<Self> {
-        let [clients, admin] = free_addresses()?.map(|address| address.to_string());
-        let machine = Self { root: tempfile::tempdir()?, clients, admin, time: DOCUMENTED_TIME.to_owned() };
-        for directory in ["bin", "etc/duramen", "var/lib"] {
+        let [clients, admin, second @ ..] = free_addresses::<4>()?.map(|address| address.to_string());
+        let machine =
+            Self { root: tempfile::tempdir()?, clients, admin, second, time: DOCUMENTED_TIME.to_owned() };
+        for directory in ["bin", "etc/duramen", "var/lib", "var/tmp"] {
             std::fs::create_dir_all(machine.path(directory))?;
         }
         std::fs::copy(workspace().join("tests/tests/docs/runbook/systemctl"), machine.path("bin/systemctl"))?;
@@ -104,6 +141,9 @@ impl Machine {
         let script = format!("set -a; . /etc/duramen/duramen.env; set +a\n{commands}")
             .replace("/var/lib/duramen", &self.path("var/lib/duramen").display().to_string())
             .replace("/etc/duramen", &self.path("etc/duramen").display().to_string())
+            .replace("/var/tmp", &self.path("var/tmp").display().to_string())
+            .replace("127.0.0.1:7800", &self.second[0])
+            .replace("127.0.0.1:7802", &self.second[1])
             .replace("s3://bucket/prefix", &self.archive())
             .replace(DOCUMENTED_TIME, &self.time)
             // This user only exists if the package is installed.
@@ -166,6 +206,15 @@ impl Machine {
         Ok(self.run(&format!("{command} 2> errors | wc -l"))?.trim().parse()?)
     }
 
+    /// Runs a page's `duramen serve` command for a second node in the background, and waits until that node is ready.
+    fn start_second(&self, command: &str) -> Result<()> {
+        self.run(&format!(
+            "{} >> journal 2>&1 & echo $! > second.pid\nduramenctl health --admin 127.0.0.1:7802 --degraded-ok --wait 60s",
+            command.trim_end()
+        ))
+        .map(drop)
+    }
+
     /// Starts another node with an empty directory on a branch of the archive.
     fn node_on(&self, branch: &str) -> NodeSettings {
         NodeSettings::in_directory(&self.path(&format!("node-on-{branch}")))
@@ -185,7 +234,9 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let pid = std::fs::read_to_string(self.path("duramen.pid")).unwrap_or_default();
-        let _ = Command::new("kill").args(["-9", pid.trim()]).stderr(Stdio::null()).status();
+        for file in ["duramen.pid", "second.pid"] {
+            let Ok(pid) = std::fs::read_to_string(self.path(file)) else { continue };
+            let _ = Command::new("kill").args(["-9", pid.trim()]).stderr(Stdio::null()).status();
+        }
     }
 }

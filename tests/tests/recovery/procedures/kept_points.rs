@@ -1,9 +1,10 @@
 //! "Keep a restore point".
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use duramen_tests::Tool;
 use duramen_types::{Clock as _, SystemClock};
 
-use super::{Machine, blocks};
+use super::{EXPORT, Machine, blocks};
 use crate::archive::expiry::expire_through;
 
 /// The commands that keep the point, and those that read it.
@@ -56,4 +57,28 @@ fn point_is_not_kept_on_a_guessed_or_used_branch() -> Result<()> {
 
     let _staging = machine.start_staging()?;
     machine.fail(&keep, "--keep", 2).map(drop)
+}
+
+#[test]
+fn node_on_an_old_plain_branch_names_the_command_that_keeps_it() -> Result<()> {
+    let machine = Machine::start("")?;
+    machine.append()?;
+    machine.run(
+        "duramen-restore branch year-end --latest; duramenctl stream delete orders; duramenctl archive flush",
+    )?;
+    expire_through(&machine.archive(), SystemClock::new().now())?;
+    let before_start = SystemClock::new().now();
+    let mut auditor = machine.node_on("year-end").start()?;
+    for line in ["stream delete orders", "archive snapshot", "archive flush"] {
+        Tool::ctl(&auditor)?.line(line).succeed()?;
+    }
+    expire_through(&machine.archive(), before_start)?;
+
+    let log = auditor.process().output();
+    let keep = log.split('`').find(|code| code.ends_with("--keep")).with_context(|| log.clone())?;
+    machine.run(keep)?;
+    auditor.terminate()?;
+    expire_through(&machine.archive(), SystemClock::new().now())?;
+    ensure!(machine.count(&format!("{EXPORT} --branch year-end-kept"))? == 10);
+    Ok(())
 }

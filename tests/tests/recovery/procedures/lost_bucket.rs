@@ -1,20 +1,17 @@
-//! "Recover a lost bucket" and "Start a node without its archive".
+//! "Recover a lost bucket", "Continue without a copy of the bucket" and "Start a node without its archive".
 
 use anyhow::{Result, ensure};
 use duramen_tests::{Deadline, Tool, copy_directory, free_addresses};
 use duramen_types::{Clock as _, SystemClock};
 
-use super::{Machine, commands};
+use super::{EXPORT, Machine, ON_REQUEST, READ, commands};
 use crate::archive::expiry::expire_through;
 use crate::cluster::Cluster;
 
-/// A node that archives only on request, so that it writes nothing while a test replaces its objects.
-const ON_REQUEST: &str = "DURAMEN_ARCHIVE__SEGMENT_AGE=1h";
 const REPLICATE: &str = "cp -a archive replica";
 const COPY_BACK: &str = "find archive -type f -delete; cp -a replica/. archive";
-const EXPORT: &str = "duramen-restore export orders --latest";
 
-fn procedure() -> Result<String> {
+pub(super) fn procedure() -> Result<String> {
     commands("disaster-recovery.md", "Recover a lost bucket")
 }
 
@@ -45,7 +42,7 @@ fn node_uploads_what_a_lagging_replica_lacks() -> Result<()> {
 }
 
 /// A node that has purged the records of `orders` from its WAL, with a replica from before that.
-fn with_purged_records() -> Result<Machine> {
+pub(super) fn with_purged_records() -> Result<Machine> {
     let machine = Machine::start(
         "DURAMEN_ARCHIVE__SEGMENT_AGE=1s\nDURAMEN_LOCAL_RETENTION__BYTES=0B\nDURAMEN_WAL__SEGMENT_SIZE=1MiB\n\
          DURAMEN_LOG__RECORD_LIMIT=64KiB\nDURAMEN_LOG__BATCH_LIMIT=128KiB",
@@ -85,6 +82,36 @@ fn export_without_the_archive_fails_at_purged_records() -> Result<()> {
     let start = commands("disaster-recovery.md", "Start a node without its archive")?
         .replace("127.0.0.1:9&", &format!("{unused}&anonymous=true&"));
     machine.fail(&start, "read orders", 1).map(drop)
+}
+
+/// Loses the bucket for good, and starts the new node. Returns the commands that copy `orders` to it.
+fn prepare_copying(machine: &Machine) -> Result<String> {
+    machine.run("mv archive lost")?;
+    machine.start_second(
+        "duramen serve --data new --archive ./new-archive --listen 127.0.0.1:7800 --admin-listen 127.0.0.1:7802",
+    )?;
+    commands("disaster-recovery.md", "Continue without a copy of the bucket")
+}
+
+#[test]
+fn new_node_gets_archived_and_unarchived_records() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run("seq 5 | duramenctl append orders")?;
+    machine.run(&prepare_copying(&machine)?)?;
+    ensure!(machine.count(&format!("{READ} --endpoint 127.0.0.1:7800"))? == 15);
+    Ok(())
+}
+
+#[test]
+fn copying_to_a_new_node_fails_at_purged_records() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let machine = with_purged_records()?;
+    let outcome = machine.try_run(&prepare_copying(&machine)?)?;
+    ensure!(outcome.code != 0 && outcome.last_command.contains("read orders"), "{outcome:?}");
+    Ok(())
 }
 
 #[test]

@@ -2,11 +2,10 @@
 
 use anyhow::{Result, ensure};
 
-use super::{Machine, blocks, commands};
+use super::{Machine, READ, blocks, commands};
 
 const PAGE: &str = "disaster-recovery.md";
 const LOSE_DISK: &str = "systemctl stop duramen; rm -r /var/lib/duramen";
-const READ: &str = "duramenctl read orders --json";
 
 fn rebuild() -> Result<String> {
     commands(PAGE, "Rebuild a node after disk loss")
