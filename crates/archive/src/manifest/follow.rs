@@ -196,6 +196,18 @@ impl ManifestLog {
         Ok(end)
     }
 
+    /// Whether the store has lost the horizon of the base in use. If there is a base, this lists the horizons again, because a remembered
+    /// one would excuse the loss of the manifests that it covers.
+    pub(crate) async fn has_lost_base(&self) -> Result<bool> {
+        let known = self.shared.horizons.known(self.store()).await?;
+        let used = self.state().base.as_ref().map(|base| base.reference.horizon());
+        if used.is_none() && self.base_in(known.as_deref()).is_none() {
+            return Ok(false);
+        }
+        self.shared.horizons.forget();
+        Ok(used > self.newest_base().await?.map(|base| base.reference.horizon()))
+    }
+
     /// Fails with the cause if any committed manifest could not be read.
     pub fn check_whole(&self) -> Result<()> {
         self.state().check_whole()

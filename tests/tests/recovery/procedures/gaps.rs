@@ -118,6 +118,21 @@ fn horizon_without_its_objects_is_set_aside() -> Result<()> {
 }
 
 #[test]
+fn flush_does_not_rely_on_a_horizon_that_the_store_has_lost() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    let old = objects(&machine)?;
+    machine.append()?;
+    // The last flush makes the node read the horizon whose base covers its last manifest.
+    machine.run(&format!("{ERASE}; duramenctl archive flush; duramenctl archive flush"))?;
+    let is_lost = |key: &&String| key.starts_with("_floors/") || key.contains("/manifest/");
+    let lost = Vec::from_iter(objects(&machine)?.difference(&old).filter(is_lost).cloned());
+    machine.run(&format!("cd archive; rm {}; cd ..; duramenctl archive flush", lost.join(" ")))?;
+    ensure!(machine.count(EXPORT)? == 20);
+    Ok(())
+}
+
+#[test]
 fn restarted_node_continues_once_a_gap_is_set_aside() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
     machine.append()?;
