@@ -101,6 +101,15 @@ impl Closing {
         self.known.lock().last_seen = None;
     }
 
+    /// Forgets a shard's closed timestamp, which is false for an earlier end of the archive. No cycle runs until the guard is dropped.
+    pub(super) async fn forget(&self, shard: ShardId) -> tokio::sync::MutexGuard<'_, ()> {
+        let no_cycles = self.one_at_a_time.lock().await;
+        let mut known = self.known.lock();
+        known.times.shards.insert(shard, HybridTime::ZERO);
+        known.ends.remove(&shard);
+        no_cycles
+    }
+
     /// Forgets this node's last object if the store has lost it, because every verification would report a link to it.
     async fn check_last_object(&self) -> duramen_archive::Result<()> {
         let now = self.context.clock.wall().monotonic();
@@ -119,7 +128,11 @@ impl Closing {
                 self.uploads.doubt_ends();
                 Ok(())
             }
-            found => found.map(drop),
+            found => {
+                found?;
+                self.known.lock().last_seen = Some(now);
+                Ok(())
+            }
         }
     }
 
@@ -325,6 +338,14 @@ impl Closing {
                 return false;
             }
             let is_complete = further.len() == led.len();
+            // An upload may have failed because the store has lost its newest objects.
+            if !is_complete {
+                self.doubt_last_object();
+            }
+            if let Err(error) = self.check_last_object().await {
+                self.context.errors.failed(Activity::Closing, error.to_string());
+                return false;
+            }
             before.retain(|id, _| further.contains(id) || led.iter().all(|(shard, _)| shard.id != *id));
             let closed = Closed::new(self.context.settings.node, items, self.last());
             match closed

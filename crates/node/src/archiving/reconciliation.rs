@@ -66,6 +66,7 @@ impl ArchiveTask {
         let settings = &context.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
         claim(&context.store, archive, &settings.branch, settings.cluster).await.map_err(OpenError::from)?;
+        let no_cycles = self.closing.forget(id).await;
         let led = self.uploads.led().find(|(shard, _)| shard.id == id);
         let (Some((shard, _)), Some(open)) = (led, opened.shards.get(&id)) else {
             // This node only reads the shard, and will find the leader's new manifests.
@@ -85,6 +86,7 @@ impl ArchiveTask {
             opened.reached(shard, archiver.boundary());
         }
         drop(slot);
+        drop(no_cycles);
         // This includes the node's own entries, because a follower may have purged them. The flush retries, and reports any error.
         let _ = self.uploads.cut(opened, shard, lost_end, UploadTrigger::AnyEntry).await;
         Ok(())

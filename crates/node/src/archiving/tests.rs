@@ -73,6 +73,34 @@ async fn point_in_time_read_does_not_wait_for_uploads() {
     node.shutdown(Duration::from_secs(20)).await.unwrap();
 }
 
+/// A cycle repeats the closed timestamp of a shard whose upload fails, together with the archive's present end.
+#[tokio::test(flavor = "multi_thread")]
+async fn rewind_forgets_the_closed_timestamp_of_the_lost_entries() {
+    let (node, stream) = start().await;
+    let mut lost = HybridTime::ZERO;
+    for _ in 0..2 {
+        lost = append(&node, &stream, Acknowledgement::Local).await;
+        node.archive_flush().await.unwrap();
+    }
+    let archive = node.0.local.archive().unwrap();
+    let shard = ShardId::new(1);
+    let opened = archive.context.opened().await.unwrap();
+    let number = opened.shards[&shard].archiver.lock().await.archiver.as_ref().unwrap().manifest().unwrap();
+    let branch = archive.context.settings.branch.clone();
+    archive
+        .context
+        .store
+        .delete(&duramen_archive::ObjectKey::Manifest { branch, shard, number })
+        .await
+        .unwrap();
+
+    archive.reconcile().await.unwrap();
+    assert!(archive.closing.by_shard()[1] < lost);
+    node.archive_flush().await.unwrap();
+    assert!(archive.closing.by_shard()[1] >= lost);
+    node.shutdown(Duration::from_secs(20)).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_age_covers_entries_from_a_slow_upload() {
     let (node, stream) = start().await;
