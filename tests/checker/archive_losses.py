@@ -1,5 +1,7 @@
 """Steps that lose the bucket, restore from an unfinished replica of it, or keep a point in time beyond the retention window."""
 
+import json
+import re
 import subprocess
 
 from cluster_restores import check_survivors, rebuild
@@ -28,7 +30,17 @@ def recover_bucket(sequence):
         sequence.ctl("archive", "flush")
     except ToolError:
         return False
-    sequence.deployment.tool("duramen-restore", "verify")
+    try:
+        sequence.deployment.tool("duramen-restore", "verify", "--full", "--dry-run")
+    except ToolError as error:
+        # A node may have written a closed timestamp just after the loss. The manual says to set it aside, with all later ones.
+        problems = [finding["problem"] for finding in json.loads(error.output)["verdict"]["findings"]]
+        successors = [re.fullmatch(r"missing, although (\S+) names it as its predecessor", problem) for problem in problems]
+        require(problems and all(successors), f"the flush has left a corrupt archive: {problems}")
+        first, objects = "archive/" + min(found[1] for found in successors), sequence.deployment.store.objects
+        for key in [key for key in objects.copy() if key >= first and key.startswith(first.rpartition("/")[0])]:
+            del objects[key]
+        return recover_bucket(sequence)
     return True
 
 

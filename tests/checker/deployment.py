@@ -50,6 +50,7 @@ class ToolError(Exception):
         super().__init__(f"`{command}` has exited with {result.returncode}: {result.stderr[-2000:]}{result.stdout[-2000:]}")
         errors = [json.loads(line)["error"] for line in result.stderr.splitlines() if line.startswith('{"error":{')]
         details = errors[-1] if errors else {}
+        self.output = result.stdout
         self.exit_code, self.code = result.returncode, details.get("code")
         self.is_transient = bool(details.get("retryable") or details.get("may_have_had_effect")) or self.exit_code == 3
 
