@@ -12,6 +12,8 @@ from readers import by_partition, timestamp
 
 # Each kept branch stops the segments of its time from expiring.
 MAX_KEPT_BRANCHES = 2
+# A flush may also fail because of an election.
+FLUSH_ATTEMPTS = 3
 
 
 def check_export(sequence, point, *target):
@@ -24,11 +26,16 @@ def check_export(sequence, point, *target):
         compare_records(f"export {name} {' '.join(target)}", topic, by_partition(lines, len(topic.partitions)))
 
 
+def try_to_flush(sequence):
+    try:
+        return sequence.deployment.tool("duramenctl", "archive", "flush")
+    except ToolError:
+        return None
+
+
 def recover_bucket(sequence):
     """Runs the manual's checks after the objects are back, and returns whether they pass."""
-    try:
-        sequence.ctl("archive", "flush")
-    except ToolError:
+    if not any(try_to_flush(sequence) for _ in range(FLUSH_ATTEMPTS)):
         return False
     try:
         sequence.deployment.tool("duramen-restore", "verify", "--full", "--dry-run")
@@ -55,6 +62,8 @@ def lose_bucket(sequence):
     if is_idle:
         sequence.source.kill_mirror()
         sequence.resize_groups(0)
+        # Compaction follows the last records within this time.
+        sequence.pause(12, 15)
     sequence.ctl("archive", "flush")
     deployment.store.objects = replica
 
