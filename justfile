@@ -51,7 +51,7 @@ compaction seeds="3000":
 
 # Simulate placement with many seeds, and with 50 nodes
 placement seeds="5000":
-    DURAMEN_PLACEMENT_CASES=6 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
+    DURAMEN_PLACEMENT_CASES=10 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
 
 # Simulate transactions with many seeds, and then run Kafka Streams, Kafka Connect and Flink
 transactions seeds="5000":

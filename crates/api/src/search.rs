@@ -97,7 +97,7 @@ pub struct FoundRecord {
 pub struct Decoded {
     /// `avro`, `protobuf`, `json`, `int32` or `int64`.
     pub format: Option<&'static str>,
-    /// It is null for an integer, and if a header names the schema by its GUID.
+    /// The schema's id, which is null for an integer, and if a header names the schema by its GUID.
     pub schema_id: Option<u32>,
     /// The content as JSON text. It is null if there is an `error`.
     pub json: Option<String>,

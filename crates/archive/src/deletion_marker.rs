@@ -1,6 +1,6 @@
 //! `{branch}/deleted.json`: marks a branch as deleted. Only expiry deletes the branch's segments, with its usual checks and delays.
 //!
-//! `{branch}/undeleted/{nonce}.json` cancels one marker for good, because the recovery of a bucket can bring a removed marker back.
+//! `{branch}/undeleted/{nonce}.json` cancels one marker permanently, because the recovery of a bucket can bring a removed marker back.
 
 use std::collections::BTreeMap;
 

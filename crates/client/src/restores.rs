@@ -73,7 +73,7 @@ pub struct StreamRestore {
     pub source: StreamName,
     /// The id of the restore, which becomes the id of the stream. It is `None` in a dry run.
     pub id: Option<StreamId>,
-    /// It is `Replace` for a revert.
+    /// The mode, which is `Replace` for a revert.
     pub mode: RestoreMode,
     /// Whether it is a [revert](RestoreMode::Revert). A list of restores doesn't say that. Before release 0.5.0, only a plan does.
     pub revert: Option<bool>,

@@ -23,10 +23,10 @@ pub(crate) enum NodeHealth {
     Starting,
     /// It votes, but should get nothing.
     Ineligible,
-    /// It responds, but has been unable to store entries for `cluster.replace_after`.
+    /// The node responds, but has been unable to store entries for `cluster.replace_after`.
     Broken,
     Unreachable,
-    /// It has been unreachable for that long, or will never return.
+    /// The node has been unreachable for that long, or will never return.
     Dead,
 }
 

@@ -84,7 +84,7 @@ fn export_without_the_archive_fails_at_purged_records() -> Result<()> {
     machine.fail(&start, "read orders", 1).map(drop)
 }
 
-/// Loses the bucket for good, and starts the new node. Returns the commands that copy `orders` to it.
+/// Loses the bucket permanently, and starts the new node. Returns the commands that copy `orders` to it.
 fn prepare_copying(machine: &Machine) -> Result<String> {
     machine.run("mv archive lost")?;
     machine.start_second(
