@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{Closed, ClosedShard, ClosedTimes, ObjectKey};
-use duramen_replication::shard::{Job, Shard, Waiter, blocked};
+use duramen_replication::shard::{Job, NotProposed, Shard, Waiter, blocked};
 use duramen_telemetry::traced;
 use duramen_types::{HybridTime, Index, ShardId, Term};
 use duramen_wal::Keep;
@@ -300,9 +300,6 @@ impl Closing {
             let ticks = join_all(ticks).await.into_iter().collect::<Option<Vec<_>>>();
             let Some(ticks) = ticks else {
                 // A full disk accepts no tick, and archiving is what frees it. So upload anyway, but write no closed timestamp.
-                if let Some(error) = self.context.wal.blocked() {
-                    self.context.errors.failed(Activity::Closing, error.to_string());
-                }
                 self.upload_all(&led, timeout, tried).await;
                 return false;
             };
@@ -382,12 +379,17 @@ impl Closing {
         let (sender, outcome) = oneshot::channel();
         // A full disk accepts this entry longer than any other, because it makes the archive restorable to this point in time.
         shard.submit(Job::Tick(Keep::Eighth, Waiter::for_outcome(sender)));
-        let outcome = tokio::select! {
+        let error = tokio::select! {
             biased;
-            outcome = outcome => outcome.ok()?.ok()?,
-            _ = blocked(&self.context.wal) => return None,
+            outcome = outcome => match outcome.ok()? {
+                Ok(outcome) => return Some((outcome.id.index.next(), outcome.applied.time)),
+                Err(NotProposed::Log(error)) => error.to_string(),
+                Err(_) => return None,
+            },
+            error = blocked(&self.context.wal) => error.to_string(),
         };
-        Some((outcome.id.index.next(), outcome.applied.time))
+        self.context.errors.failed(Activity::Closing, error);
+        None
     }
 
     /// Runs a last cycle before shutdown, within `time`.
