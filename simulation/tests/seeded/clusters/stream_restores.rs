@@ -320,6 +320,7 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
         }
         cluster.ask(leader, "a flush", |node| async move { node.archive_flush().await })??;
         cluster.wait(SECOND / 10)?;
+        let acknowledged = restorer.responses.lock().restores.len();
         restorer.send(&cluster.machines[leader], |node, responses| restore(node, responses, request.clone()));
         for _ in 0..step {
             let before = progress(cluster, leader);
@@ -337,13 +338,26 @@ fn fail_at_each_step(mode: RestoreMode) -> Result<Harness> {
         cluster.wires.heal();
         cluster.start(leader);
         cluster.until("it is whole", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
-        let tail = cluster
-            .ask(leader, "the tail", |node| async move { node.describe_stream(&stream_ref(STREAM)).await })?;
-        if !tail.is_ok_and(|info| info.next.get() == 4) {
-            ensure!(step == 1, "the restore was lost at step {step}, after it was committed");
+        let is_restored = |cluster: &mut Cluster| {
+            let tail = cluster.ask(leader, "the tail", |node| async move {
+                node.describe_stream(&stream_ref(STREAM)).await
+            })?;
+            anyhow::Ok(tail.is_ok_and(|info| info.next.get() == 4))
+        };
+        if !is_restored(cluster)? {
+            // An entry that notes an upload may precede the restore's beginning, and takes two steps as well.
+            let is_acknowledged = restorer.responses.lock().restores.len() > acknowledged;
+            ensure!(
+                step <= 3 && !is_acknowledged,
+                "the restore was lost at step {step}, after it was committed"
+            );
             restorer
                 .send(&cluster.machines[leader], |node, responses| restore(node, responses, request.clone()));
-            cluster.wait(SECOND / 2)?;
+            let deadline = cluster.now() + WAIT_TIMEOUT;
+            while !is_restored(cluster)? {
+                ensure!(cluster.now() < deadline, "the repeated restore of step {step} has not finished");
+                cluster.wait(SECOND / 10)?;
+            }
         }
     }
     let finished = restorer.check(cluster)?;
