@@ -189,6 +189,9 @@ impl ShardState {
         // A job waits for the open transactions of its source.
         ids.extend(excerpt.restores.jobs.values().map(|job| job.spec.source));
         excerpt.transactions = self.transactions.excerpt(selection, &ids);
+        if let Selection::Transactions(tenant) = selection {
+            excerpt.commit_history = self.commit_history.excerpt(tenant.as_ref());
+        }
         excerpt
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_types::placement::StoredPlacement;
+use duramen_types::transaction::{Footprint, TransactionalId};
 use duramen_types::{
     BatchHeader, ChainValue, EntryBody, EntryHead, EntryId, FeatureLevel, HybridTime, Index, Offset, Piece,
     RestorePointName, ShardId, StreamId, StreamName, TenantName, Term, genesis, leaf,
@@ -11,6 +12,7 @@ use duramen_types::{
 use crate::journal::Change;
 use crate::kafka::{MAX_SOURCE_EPOCH, epoch_at};
 use crate::record_ages::RecordAges;
+use crate::transactions::CommitHistory;
 use crate::{
     Applied, ApplyError, BatchOutcome, Compaction, Downtime, Journal, KafkaState, Layout, Mirrors,
     References, Rejection, Restores, Stream, Transactions, Window,
@@ -42,6 +44,7 @@ pub struct ShardState {
     pub(crate) downtime: Downtime,
     pub(crate) compaction: Compaction,
     pub(crate) transactions: Transactions,
+    pub(crate) commit_history: CommitHistory,
     pub(crate) mirrors: Mirrors,
     pub(crate) placement: Option<StoredPlacement>,
 }
@@ -71,6 +74,7 @@ impl ShardState {
             downtime: Downtime::default(),
             compaction: Compaction::default(),
             transactions: Transactions::default(),
+            commit_history: CommitHistory::default(),
             mirrors: Mirrors::default(),
             placement: None,
         }
@@ -223,6 +227,13 @@ impl ShardState {
     #[doc(hidden)]
     pub fn end_of_kept_records_at(&self, stream: StreamId, time: HybridTime) -> Offset {
         self.record_ages.end_at(stream, time)
+    }
+
+    /// Whether a commit of `id` after `time` may have changed a part of `linked`, which must include all links since that time. Commits
+    /// below feature level 4 don't count.
+    #[doc(hidden)]
+    pub fn may_have_committed_to(&self, id: &TransactionalId, linked: &Footprint, time: HybridTime) -> bool {
+        self.commit_history.may_have_changed(id, linked, time)
     }
 
     pub const fn mirrors(&self) -> &Mirrors {

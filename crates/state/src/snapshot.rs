@@ -6,7 +6,7 @@
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
 //!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime | restarts | compaction
-//!      | placement | transactions | references | mirrors | record ages
+//!      | placement | transactions | references | mirrors | record ages | commit history
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -14,8 +14,8 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 11. A shard without record ages is written as version 10, one without mirrors as 9, one without references as 8, and
-//! one without transactions as 7.
+//! That is version 11. A shard without record ages and a commit history is written as version 10, one without mirrors as 9, one without
+//! references as 8, and one without transactions as 7.
 //! One without compaction state and a placement map is written as version 6, one without downtime and restarts as version 5, and one
 //! without Kafka state as version 4, which omit those parts.
 //! A state at the base feature level is written as version 3, which has no level, restores or journal. If it has no
@@ -37,6 +37,7 @@ use duramen_types::{
 };
 
 use crate::record_ages::RecordAges;
+use crate::transactions::CommitHistory;
 use crate::{
     Compaction, Cursor, Downtime, KafkaState, Mirrors, ProducerState, REMEMBERED_BATCHES, References,
     RememberedBatch, Rescued, ShardState, Stream, Transactions, Window, WindowState,
@@ -45,7 +46,7 @@ use crate::{
 const FORMAT_NAME: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
 const VERSION: u32 = 11;
-const VERSION_WITHOUT_RECORD_AGES: u32 = 10;
+const VERSION_OF_LEVEL_3: u32 = 10;
 const VERSION_WITHOUT_MIRRORS: u32 = 9;
 const VERSION_WITHOUT_REFERENCES: u32 = 8;
 const VERSION_WITHOUT_TRANSACTIONS: u32 = 7;
@@ -67,8 +68,8 @@ impl ShardState {
         let version = match self.level {
             FeatureLevel::BASE if self.windows.is_empty() => VERSION_WITHOUT_WINDOWS,
             FeatureLevel::BASE => VERSION_WITHOUT_LEVEL,
-            _ if !self.record_ages.is_empty() => VERSION,
-            _ if !self.mirrors.is_empty() => VERSION_WITHOUT_RECORD_AGES,
+            _ if needs_version_11(self) => VERSION,
+            _ if !self.mirrors.is_empty() => VERSION_OF_LEVEL_3,
             _ if !self.references.is_empty() => VERSION_WITHOUT_MIRRORS,
             _ if !self.transactions.is_empty() => VERSION_WITHOUT_REFERENCES,
             _ if needs_version_7(self) => VERSION_WITHOUT_TRANSACTIONS,
@@ -135,8 +136,9 @@ impl ShardState {
         if version > VERSION_WITHOUT_MIRRORS {
             self.mirrors.encode(&mut out);
         }
-        if version > VERSION_WITHOUT_RECORD_AGES {
+        if version > VERSION_OF_LEVEL_3 {
             self.record_ages.encode(&mut out);
+            self.commit_history.encode(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -251,17 +253,22 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     }
     if version > VERSION_WITHOUT_MIRRORS {
         state.mirrors = Mirrors::decode(reader)?;
-        if version == VERSION_WITHOUT_RECORD_AGES && state.mirrors.is_empty() {
+        if version == VERSION_OF_LEVEL_3 && state.mirrors.is_empty() {
             return reader.invalid("version 10 requires mirrors");
         }
     }
-    if version > VERSION_WITHOUT_RECORD_AGES {
+    if version > VERSION_OF_LEVEL_3 {
         state.record_ages = RecordAges::decode(reader, &state.streams)?;
-        if state.record_ages.is_empty() {
-            return reader.invalid("version 11 requires record ages");
+        state.commit_history = CommitHistory::decode(reader)?;
+        if !needs_version_11(&state) {
+            return reader.invalid("version 11 requires record ages or a commit history");
         }
     }
     Ok(state)
+}
+
+fn needs_version_11(state: &ShardState) -> bool {
+    !state.record_ages.is_empty() || !state.commit_history.is_empty()
 }
 
 fn needs_version_7(state: &ShardState) -> bool {

@@ -4,6 +4,7 @@
 //! have made. As a participant, it stores its [`OpenTransactions`], the aborted ranges of its streams, and the
 //! [`LateCommits`] of its deleted streams.
 
+mod commit_history;
 mod decisions;
 mod late_commits;
 mod links;
@@ -16,10 +17,11 @@ use std::sync::Arc;
 use duramen_types::kafka::GroupId;
 use duramen_types::transaction::{Aborted, AbortedRange, BatchRole, Cause, Marker, Step, Ticket};
 use duramen_types::{
-    BatchHeader, CursorName, DecodeError, HybridTime, Offset, Reader, RestoreMode, RestoreSpec, StreamId,
-    StreamName, Term, Writer,
+    BatchHeader, CursorName, DecodeError, FeatureLevel, HybridTime, Offset, Reader, RestoreMode, RestoreSpec,
+    StreamId, StreamName, Term, Writer,
 };
 
+pub(crate) use self::commit_history::CommitHistory;
 pub use self::decisions::{Decisions, LastDecision, Verdict};
 use self::late_commits::LateCommit;
 pub use self::late_commits::LateCommits;
@@ -147,6 +149,9 @@ pub(crate) fn apply(
             own.decisions.decide(decision, time)?;
             if decision.cause == Cause::Commit {
                 own.links.add(&decision.id.tenant, &decision.footprint, time);
+            }
+            if state.level >= FeatureLevel::COMMIT_HISTORY {
+                state.commit_history.record(decision, time);
             }
         }
         Step::CommitOffset { ticket, stream, cursor, offset } => {

@@ -41,6 +41,9 @@ impl FeatureLevel {
     /// The level from which a revert keeps the time of the last append, and the ages of compacted records.
     #[doc(hidden)]
     pub const REVERT_KEEPS_TIMES: Self = Self(4);
+    /// The level from which a coordinator remembers what each transactional id has changed.
+    #[doc(hidden)]
+    pub const COMMIT_HISTORY: Self = Self(4);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(4);
 

@@ -215,6 +215,9 @@ fn revert_keeps_ages_and_last_append_from_level_4() {
         let state = &source.driver.state;
         assert_eq!(passes.map(|time| state.end_of_kept_records_at(source.stream, time).get()), expected);
         assert_eq!(state.stream(source.stream).unwrap().last_append == last_append, level == 4);
+        if !state.record_ages.is_empty() {
+            GOLDEN.assert_golden("state-record-ages.bin", &state.encode());
+        }
         source.trim(4);
         assert!(source.driver.state.record_ages.is_empty());
     }

@@ -46,16 +46,33 @@ fn mark(driver: &mut Driver, ticket: Ticket, cause: Cause) {
     step(driver, Step::Mark(Marker { key: ticket.key, coordinator: SHARD, committed })).unwrap();
 }
 
-fn decide(driver: &mut Driver, Ticket { key, .. }: Ticket, cause: Cause) -> Result<(), Rejection> {
+fn id_of(producer: ProducerId) -> TransactionalId {
+    TransactionalId { tenant: tenant("default"), name: producer.to_string() }
+}
+
+fn topics(names: &[&str]) -> Footprint {
+    Footprint { topics: names.iter().map(|name| stream_name(name)).collect(), groups: [].into() }
+}
+
+fn decide(driver: &mut Driver, ticket: Ticket, cause: Cause) -> Result<(), Rejection> {
+    decide_on(driver, ticket, cause, topics(&["a", "b"]))
+}
+
+fn decide_on(
+    driver: &mut Driver,
+    Ticket { key, .. }: Ticket,
+    cause: Cause,
+    footprint: Footprint,
+) -> Result<(), Rejection> {
     let producer = ProducerEpoch { id: key.producer, epoch: 0 };
     let decision = Decision {
-        id: TransactionalId { tenant: tenant("default"), name: key.producer.to_string() },
+        id: id_of(key.producer),
         number: key.number,
         producer,
         cause,
         next: producer,
         timeout_ms: 1000,
-        footprint: Footprint { topics: [stream_name("a"), stream_name("b")].into(), groups: [].into() },
+        footprint,
         positions: [].into(),
         shards: [SHARD].into(),
         needs_archive: false,
@@ -196,4 +213,34 @@ fn million_aborts_leave_little_state() {
     let mut out = Writer::new();
     aborted.encode(&mut out);
     assert!(out.into_bytes().len() < 50_000);
+}
+
+#[test]
+fn commit_history_outlives_later_decisions_from_level_4() {
+    for level in [3, 4] {
+        let (mut driver, _) = setup();
+        driver.control(ControlOp::SetLevel(FeatureLevel::new(level))).unwrap();
+        let has_committed = |driver: &Driver, linked: &[&str], time| {
+            driver.state.may_have_committed_to(&id_of(ProducerId::new(7)), &topics(linked), time)
+        };
+        let start = driver.state.time();
+        decide(&mut driver, ticket(7, 0), Cause::Commit).unwrap();
+        let after_first = driver.state.time();
+        decide_on(&mut driver, ticket(7, 1), Cause::Commit, topics(&["other"])).unwrap();
+        decide_on(&mut driver, ticket(7, 2), Cause::Abort, topics(&["aborted"])).unwrap();
+        assert_eq!(has_committed(&driver, &["a", "b"], start), level == 4);
+        assert!(!has_committed(&driver, &["a", "b"], after_first));
+        assert!(!has_committed(&driver, &["aborted"], start));
+
+        for number in 3..18 {
+            decide_on(&mut driver, ticket(7, number), Cause::Commit, topics(&[&format!("t{number}")]))
+                .unwrap();
+        }
+        assert_eq!(has_committed(&driver, &["any"], start), level == 4, "the first commit is forgotten");
+        assert!(!has_committed(&driver, &["any"], after_first));
+        assert_eq!(ShardState::decode(&driver.state.encode()).as_ref(), Ok(&driver.state));
+
+        decide(&mut driver, ticket(7, 18), Cause::Expiry).unwrap();
+        assert!(driver.state.commit_history.is_empty());
+    }
 }

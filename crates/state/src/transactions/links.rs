@@ -14,14 +14,20 @@ pub enum Participant {
 }
 
 impl Participant {
-    fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+    /// The topics, and then the groups.
+    pub(super) fn all_of(footprint: &Footprint) -> impl Iterator<Item = Self> + Clone {
+        let topics = footprint.topics.iter().cloned().map(Self::Topic);
+        topics.chain(footprint.groups.iter().cloned().map(Self::Group))
+    }
+
+    pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
             Self::Topic(name) => out.bool(false).text(name.as_str()),
             Self::Group(name) => out.bool(true).text(name.as_str()),
         }
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         if reader.bool()? { reader.parsed().map(Self::Group) } else { reader.parsed().map(Self::Topic) }
     }
 }
@@ -46,8 +52,7 @@ impl Links {
     }
 
     pub(super) fn add(&mut self, tenant: &TenantName, footprint: &Footprint, time: HybridTime) {
-        let topics = footprint.topics.iter().cloned().map(Participant::Topic);
-        let all = topics.chain(footprint.groups.iter().cloned().map(Participant::Group));
+        let all = Participant::all_of(footprint);
         let Some(first) = all.clone().next() else { return };
         self.pairs.extend(all.map(|other| ((tenant.clone(), [first.clone(), other]), time)));
         if self.pairs.len() > MAX_LINKS_PER_SHARD {

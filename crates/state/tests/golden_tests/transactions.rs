@@ -67,6 +67,18 @@ fn membership() -> Membership {
 }
 
 #[test]
+fn commit_history_matches_its_golden_file() {
+    let driver = &mut Driver { state: ShardState::new(SHARD), term: 1 };
+    driver.control(ControlOp::SetLevel(FeatureLevel::COMMIT_HISTORY));
+    let steps = vec![Step::Decide { term: Term::new(1), decision: Box::new(decision()) }];
+    driver.control(ControlOp::Transactions { steps, is_cleanup: false });
+    let bytes = GOLDEN.assert_golden("state-commit-history.bin", &driver.state.encode());
+    assert_eq!(bytes[8], 11, "the version with a commit history");
+    assert_eq!(assert_resists_damage(&bytes, ShardState::decode), driver.state);
+    assert_total_behind_checksums(&bytes, seal, ShardState::decode);
+}
+
+#[test]
 fn transactions_match_golden_files() {
     let driver = &mut Driver { state: ShardState::new(SHARD), term: 1 };
     driver.control(ControlOp::SetLevel(FeatureLevel::TRANSACTIONS));
