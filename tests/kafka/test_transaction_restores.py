@@ -311,11 +311,15 @@ def test_linked_rollback_fences_idle_producers_of_its_application(node, client, 
     application.process("bad", 2).commit()
     RawProducer(client, restarted).write(application.output, "bad").move(application.name, application.input, 3).commit()
     idle = RawProducer(client, restarted)
+    shared = RawProducer(client, f"{application.name}-shared")
+    shared.write(application.output, "bad").commit()
+    client.create(f"{application.name}-unrelated")
+    shared.write(f"{application.name}-unrelated", "unrelated").commit()
     other.process("first", 1).commit()
     other.producer = RawProducer(client, other.name)
     node.ctl("stream", "restore", application.output, mode, "--linked", "--as-of", good, "--yes")
 
-    for producer in application.producer, idle:
+    for producer in application.producer, idle, shared:
         with rejected(codes.PRODUCER_FENCED):
             producer.commit()
     other.process("second", 2).commit()

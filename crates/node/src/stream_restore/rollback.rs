@@ -12,11 +12,10 @@ use duramen_types::transaction::{Footprint, Rollback, RollbackRole, Step};
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreSpec, StreamId, StreamName};
 
 use super::linked_groups::LinkedGroups;
-use super::linked_producers::LinkedProducers;
 use super::planner::Detail;
 use super::rollback_plan::member_request;
 use super::topic::{HasForgotten, Partitions, has_cancellation, wait_for_archive};
-use super::{StreamRestores, links};
+use super::{StreamRestores, linked_producers, links};
 use crate::query::stream::{LiveId, RunningJob, RunningRestore};
 use crate::topics::lookup::Partition;
 
@@ -242,9 +241,13 @@ impl<'a> RollbackJob<'a> {
             return Err(outdated());
         }
         if links::has_others(&rollback.footprint) {
-            let producers =
-                LinkedProducers::new(self.restores, &self.spec.tenant, &rollback.footprint, self.spec.as_of);
-            if !Box::pin(producers.fence()).await? {
+            let fence = linked_producers::fence(
+                self.restores,
+                &self.spec.tenant,
+                &rollback.footprint,
+                self.spec.as_of,
+            );
+            if !Box::pin(fence).await? {
                 return Ok(false);
             }
         }
