@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use duramen_tests::{free_addresses, start_together};
+
 use super::*;
 
 fn export(site: &Site, node: &NodeProcess, file: &str) -> Result<Tool> {
@@ -57,5 +59,35 @@ fn node_without_required_tokens_demands_its_data_directory() -> Result<()> {
             ensure!(!entry?.file_name().to_string_lossy().starts_with("proof-"));
         }
     }
+    Ok(())
+}
+
+#[test]
+fn node_without_a_majority_does_not_trust_a_token_of_the_cluster() -> Result<()> {
+    duramen_tests::wait_for_cluster_permit();
+    let site = Site::new()?;
+    let url = site.url("archive", &site.generate("key")?);
+    let peers = free_addresses::<3>()?.map(|address| address.to_string());
+    let mut nodes = start_together(peers.iter().enumerate().map(|(index, address)| {
+        site.node(&format!("data-{index}"), &url)
+            .set("access.tokens", "require")
+            .set("cluster.join", &peers.join(","))
+            .set("listen.peers", address)
+    }))?;
+    Tool::ctl(&nodes[0])?.line("cluster wait-healthy").succeed()?;
+    let token = Tool::ctl(&nodes[0])?.line("token create operator --allow admin").succeed()?;
+    let with_token = |node: &NodeProcess, file| -> Result<Tool> {
+        Ok(export(&site, node, file)?.variable("DURAMEN_TOKEN", token.trim()))
+    };
+    with_token(&nodes[0], "first")?.succeed()?;
+
+    nodes[1..].iter_mut().try_for_each(NodeProcess::kill_9)?;
+    let survivor = &nodes[0];
+    // A leader relies on its lease for a moment.
+    Deadline::after_secs(60).wait(|| Tool::ctl(survivor)?.line("stream list --timeout 1s").fail(1, &[]))?;
+    with_token(survivor, "second")?.fail(1, &["unavailable"])?;
+    ensure!(!site.path("second").exists());
+    with_token(survivor, "second")?.line("--data").args([survivor.data()]).succeed()?;
+    export(&site, survivor, "third")?.succeed()?;
     Ok(())
 }

@@ -155,6 +155,21 @@ impl Access {
         Ok((Presented { token: Ok(hash), ..Presented::header(None) }, response))
     }
 
+    /// Checks an admitted token against the cluster's latest table. A node that is cut off has missed any revocation, and may not know
+    /// that it was removed. The bootstrap token is exempt, because it must work without a majority.
+    pub(crate) async fn confirm_token(&self, token: &Token, from: SocketAddr) -> Result<()> {
+        if self.store.known.read().own.as_ref().is_some_and(|own| own.hash == token.hash) {
+            return Ok(());
+        }
+        self.sync.refresh().await.map_err(|_| {
+            let message = "this node can't reach a majority, so it can't tell whether the token was revoked; use another node, or this \
+                           node's bootstrap token";
+            Error::new(Code::Unavailable, message)
+        })?;
+        let found = self.store.known.read().find(&token.hash, self.local.wall_time());
+        found.map(drop).map_err(|invalid| self.rejection(&invalid, from))
+    }
+
     async fn refresh_table(&self) -> Result<()> {
         let message = "this node cannot read the latest token table; try again, or use another node";
         self.sync.refresh().await.map_err(|_| Error::new(Code::Unavailable, message))

@@ -11,7 +11,13 @@ use super::{Entry, Guard};
 impl Guard {
     /// Returns the text of the recovery file. `proof` is a secret whose hash the caller has used to name a file in the data directory.
     pub async fn export_key(&self, proof: Option<&str>) -> Result<String> {
-        let export = async { self.node().0.local.archive()?.recovery_file().await };
+        let export = async {
+            // The key outlives any revocation. Whoever can write to the data directory has the bootstrap token anyway.
+            if let (Some(token), None) = (self.enforced(), proof) {
+                self.node().access().confirm_token(token, self.0.caller.from).await?;
+            }
+            self.node().0.local.archive()?.recovery_file().await
+        };
         let file = self.act(Entry::of("export_key"), None, self.check_key_export(proof), export).await?;
         Ok(file.encode().to_string())
     }

@@ -247,7 +247,7 @@ routes! {
         errors: &[
             (Code::InvalidArgument, "The node has no encrypted archive."),
             (Code::PermissionDenied, "The proof is missing or wrong."),
-            (Code::Unavailable, "The node doesn't hold the archive key."),
+            (Code::Unavailable, "The node doesn't hold the archive key, or needs a majority to confirm the token."),
         ],
         example_request: "{}",
     }
