@@ -285,3 +285,35 @@ fn single_node_upgrades_and_rolls_back_under_load() -> Result<()> {
     let written = producers.into_iter().map(Producer::stop).collect::<Result<Vec<_>>>()?;
     node.verify(&written, [old, new])
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a test's own files")]
+fn flush_notices_a_lost_manifest_of_an_old_leader() -> Result<()> {
+    let Some(old) = &released_programs()? else { return Ok(()) };
+    let new = programs()?;
+    let mut cluster = Deployment::start(3, old)?;
+    let streams = cluster.stream_per_shard(old)?;
+    cluster.restart(0, new)?;
+    for stream in &streams {
+        cluster.tool(0, new).line(&format!("append {stream} --ack archived")).input("1\n").succeed()?;
+    }
+    cluster.ctl(0, new, "archive flush")?;
+
+    let status = cluster.page(1, "/status")?;
+    let shards = status["shards"].as_array().context("no shards")?;
+    let led = (1..=DATA_SHARDS).find(|shard| shards[*shard]["leader"] == true).context("no led shard")?;
+    let manifests = cluster.directory.path().join(format!("archive/main/shard-{led:04}/manifest"));
+    let paths = manifests.read_dir()?.map(|entry| entry.map(|entry| entry.path()));
+    std::fs::remove_file(paths.collect::<Result<Vec<_>, _>>()?.iter().max().context("no manifest")?)?;
+    cluster.tool(0, new).line("archive flush").fail(1, &[&format!("shard {led}")])?;
+
+    cluster.restart(1, new)?;
+    cluster.restart(2, new)?;
+    cluster.ctl(0, new, "archive flush")?;
+    for stream in &streams {
+        ensure!(
+            cluster.restore(new).line(&format!("export {stream} --latest")).succeed()?.lines().count() == 1
+        );
+    }
+    Ok(())
+}

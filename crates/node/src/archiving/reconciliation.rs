@@ -44,6 +44,30 @@ impl ArchiveTask {
         })
     }
 
+    /// Fails unless the store has each of these shards up to its index. Call it after [`Self::reconcile`] and a flush, for the shards
+    /// whose leaders can't reconcile.
+    pub(crate) async fn confirm_ends(&self, ends: &[(ShardId, Index)]) -> Result<()> {
+        let Some(opened) = self.context.opening.opened() else { return Ok(()) };
+        for &(id, end) in ends {
+            let read_end = async {
+                let log = opened.view.log(id).await?;
+                log.refresh().await.map(|_| log.tip().end)
+            };
+            let problem = match timeout(FLUSH_TIMEOUT, read_end).await {
+                Ok(Ok(stored)) if stored >= end => continue,
+                Ok(Ok(stored)) => format!(
+                    "it has lost the entries from index {stored} on. The shard's leader runs release 0.4.0 or older, so upgrade that \
+                     node, and flush again"
+                ),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the store doesn't respond".to_owned(),
+            };
+            let message = format!("failed to confirm shard {id} in the archive at {}: {problem}", self.url());
+            return Err(Error::new(Code::Unavailable, message));
+        }
+        Ok(())
+    }
+
     async fn reconcile_shard(&self, opened: &OpenArchive, id: ShardId) -> Result<()> {
         if !matches!(timeout(LOOKUP_TIMEOUT, needs_rewind(opened, id)).await, Ok(Ok(true))) {
             return Ok(());

@@ -9,6 +9,7 @@ use duramen_api::status::{ArchiveStatus, ArchiveTrouble, ArchivedShard};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::{Message, ReplicaId};
 use duramen_replication::shard::Shard;
+use duramen_state::Selection;
 use duramen_types::{FeatureLevel, Index, ShardId};
 use futures::future::{BoxFuture, join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
@@ -219,10 +220,12 @@ impl Cluster {
     pub(crate) async fn reconcile_and_flush(&self) -> Result<()> {
         self.flush_with(|| {
             Box::pin(async move {
+                let ends = self.ends_under_older_leaders().await?;
                 let reconciled = self.reconcile_everywhere().await;
                 // The other shards are archived in any case.
                 let flushed = self.flush_leaders().await;
-                reconciled.and(flushed)
+                reconciled.and(flushed)?;
+                self.local.archive()?.confirm_ends(&ends).await
             })
         })
         .await
@@ -236,12 +239,12 @@ impl Cluster {
     async fn reconcile_everywhere(&self) -> Result<()> {
         let Some(Member { peers, .. }) = &self.member else { return self.local.archive()?.reconcile().await };
         let leaders = BTreeSet::from_iter(self.leaders().await?.into_iter().filter_map(|leader| leader.node));
-        let is_older =
-            |node| peers.levels_of(node).is_some_and(|levels| levels.supported <= FeatureLevel::MERGING);
         let mut calls = Vec::new();
         for node in self.local.shards.members().replicas.iter().copied() {
             let leads = leaders.contains(&node.get());
-            if node != peers.id() && (is_older(node) || !leads && !self.router.is_reachable(node)) {
+            if node != peers.id()
+                && (self.is_too_old_to_reconcile(node) || !leads && !self.router.is_reachable(node))
+            {
                 continue;
             }
             calls.push(async move {
@@ -250,6 +253,28 @@ impl Cluster {
             });
         }
         join_all(calls).await.into_iter().collect()
+    }
+
+    fn is_too_old_to_reconcile(&self, node: ReplicaId) -> bool {
+        let levels = self.member.as_ref().and_then(|member| member.peers.levels_of(node));
+        levels.is_some_and(|levels| levels.supported <= FeatureLevel::MERGING)
+    }
+
+    /// The end of the users' entries in each shard whose leader doesn't notice that the store has lost its manifests.
+    async fn ends_under_older_leaders(&self) -> Result<Vec<(ShardId, Index)>> {
+        let members = self.local.shards.members().replicas.clone();
+        if !members.into_iter().any(|node| self.is_too_old_to_reconcile(node)) {
+            return Ok(Vec::new());
+        }
+        let mut ends = Vec::new();
+        for state in self.states().latest_of_all(Selection::Header).await? {
+            let leader = self.find_leader(state.shard()).await?.node.map(ReplicaId::new);
+            if leader.is_some_and(|node| self.is_too_old_to_reconcile(node)) {
+                let state = state.get();
+                ends.push((state.shard(), state.user_end()));
+            }
+        }
+        Ok(ends)
     }
 
     /// Repeats `attempt` for as long as it fails because leaders change.
