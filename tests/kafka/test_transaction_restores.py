@@ -306,9 +306,12 @@ def test_linked_rollback_takes_back_a_chain_and_can_be_undone(node, client, appl
 def test_linked_rollback_fences_idle_producers_of_its_application(node, client, application, mode):
     other = Application(node, client, f"{application.name}-other")
     restarted = f"{application.name}-restarted"
+    standby = RawProducer(client, f"{application.name}-standby")
+    standby.move(application.name, application.input, 0).commit()
     application.process("good", 1).commit()
     good = now()
     application.process("bad", 2).commit()
+    new = RawProducer(client, f"{application.name}-new")
     RawProducer(client, restarted).write(application.output, "bad").move(application.name, application.input, 3).commit()
     idle = RawProducer(client, restarted)
     shared = RawProducer(client, f"{application.name}-shared")
@@ -319,7 +322,7 @@ def test_linked_rollback_fences_idle_producers_of_its_application(node, client, 
     other.producer = RawProducer(client, other.name)
     node.ctl("stream", "restore", application.output, mode, "--linked", "--as-of", good, "--yes")
 
-    for producer in application.producer, idle, shared:
+    for producer in application.producer, idle, shared, standby, new:
         with rejected(codes.PRODUCER_FENCED):
             producer.commit()
     other.process("second", 2).commit()

@@ -229,11 +229,16 @@ impl ShardState {
         self.record_ages.end_at(stream, time)
     }
 
-    /// Whether a commit of `id` after `time` may have changed a part of `linked`, which must include all links since that time. Commits
-    /// below feature level 4 don't count.
+    /// Whether `id` may have written to a topic of `linked` after `time`, or has ever moved one of its groups. `linked` must include all
+    /// links since that time. Returns `None` if the id has committed nothing at feature level 4.
     #[doc(hidden)]
-    pub fn may_have_committed_to(&self, id: &TransactionalId, linked: &Footprint, time: HybridTime) -> bool {
-        self.commit_history.may_have_changed(id, linked, time)
+    pub fn is_linked_producer(
+        &self,
+        id: &TransactionalId,
+        linked: &Footprint,
+        time: HybridTime,
+    ) -> Option<bool> {
+        self.commit_history.is_linked(id, linked, time)
     }
 
     pub const fn mirrors(&self) -> &Mirrors {

@@ -11,8 +11,8 @@ use duramen_types::{HybridTime, TenantName};
 use super::StreamRestores;
 use crate::kafka::transactions::listing;
 
-/// Fences each id that has changed a part of `linked` after `time`, and returns whether all are fenced. If not, one has just ended a
-/// transaction, and the caller must try again.
+/// Fences each id that [may be linked](may_be_linked), and returns whether all are fenced. If not, one has just ended a transaction, and
+/// the caller must try again.
 ///
 /// The linked topics and groups must be blocked, so that no further commit can involve them.
 pub(super) async fn fence(
@@ -26,7 +26,7 @@ pub(super) async fn fence(
         let state = state.get();
         for last in state.transactions().decisions.iter() {
             let is_fenced = last.is_retired || last.decision.cause == Cause::Forced;
-            if last.decision.id.tenant == *tenant && !is_fenced && has_changed(&state, last, linked, time) {
+            if last.decision.id.tenant == *tenant && !is_fenced && may_be_linked(&state, last, linked, time) {
                 to_fence.push((state.shard(), last.decision.next_key()));
             }
         }
@@ -41,9 +41,12 @@ pub(super) async fn fence(
     Ok(are_all_fenced)
 }
 
-/// Whether the id of this decision has changed a part of `linked` after `time`. Below feature level 4, only that decision is known.
-fn has_changed(state: &ShardState, last: &LastDecision, linked: &Footprint, time: HybridTime) -> bool {
+/// Whether the producer of this decision's id may continue from what the rollback of `linked` to `time` discards.
+fn may_be_linked(state: &ShardState, last: &LastDecision, linked: &Footprint, time: HybridTime) -> bool {
+    let history = state.is_linked_producer(&last.decision.id, linked, time);
     let Footprint { topics, groups } = &last.decision.footprint;
     let is_last_linked = !topics.is_disjoint(&linked.topics) || !groups.is_disjoint(&linked.groups);
-    (last.time > time && is_last_linked) || state.may_have_committed_to(&last.decision.id, linked, time)
+    // A new instance may have read a linked group's offsets, although it has written nothing yet.
+    let is_unknown = history.is_none() && topics.is_empty() && groups.is_empty();
+    history == Some(true) || (last.time > time && (is_last_linked || is_unknown))
 }

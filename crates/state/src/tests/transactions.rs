@@ -221,7 +221,7 @@ fn commit_history_outlives_later_decisions_from_level_4() {
         let (mut driver, _) = setup();
         driver.control(ControlOp::SetLevel(FeatureLevel::new(level))).unwrap();
         let has_committed = |driver: &Driver, linked: &[&str], time| {
-            driver.state.may_have_committed_to(&id_of(ProducerId::new(7)), &topics(linked), time)
+            driver.state.is_linked_producer(&id_of(ProducerId::new(7)), &topics(linked), time) == Some(true)
         };
         let start = driver.state.time();
         decide(&mut driver, ticket(7, 0), Cause::Commit).unwrap();

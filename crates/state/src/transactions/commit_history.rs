@@ -1,6 +1,6 @@
 //! The topics and groups that each transactional id has changed, so that a linked rollback can fence its producer (ADR 59).
 //!
-//! A commit links all its participants, so one of them stands for the whole commit.
+//! A commit links all its participants, so its first topic stands for the others.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const MAX_PARTICIPANTS_PER_ID: usize = 16;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Commits {
-    /// The first participant of each commit, with the time of the last such commit.
+    /// The first topic and the groups of each commit, with the time of the last such commit.
     last: BTreeMap<Participant, HybridTime>,
     /// The commits up to this time may be forgotten.
     evicted: HybridTime,
@@ -23,26 +23,34 @@ struct Commits {
 pub(crate) struct CommitHistory(BTreeMap<TransactionalId, Commits>);
 
 impl CommitHistory {
-    /// Whether a commit of `id` after `time` may have changed a part of `linked`, which must include all links since that time.
-    pub(crate) fn may_have_changed(
+    /// See [`crate::ShardState::is_linked_producer`].
+    pub(crate) fn is_linked(
         &self,
         id: &TransactionalId,
         linked: &Footprint,
         time: HybridTime,
-    ) -> bool {
-        let Some(commits) = self.0.get(id) else { return false };
-        let is_linked = |participant: &Participant| match participant {
-            Participant::Topic(name) => linked.topics.contains(name),
+    ) -> Option<bool> {
+        let commits = self.0.get(id)?;
+        let is_linked = |(participant, committed): (&Participant, &HybridTime)| match participant {
+            Participant::Topic(name) => *committed > time && linked.topics.contains(name),
+            // An instance reads on from the group's offsets, which another instance may have committed since.
             Participant::Group(name) => linked.groups.contains(name),
         };
-        commits.evicted > time
-            || commits.last.iter().any(|(participant, committed)| *committed > time && is_linked(participant))
+        Some(commits.evicted > time || commits.last.iter().any(is_linked))
     }
 
     pub(super) fn record(&mut self, decision: &Decision, time: HybridTime) {
-        match (decision.cause, Participant::all_of(&decision.footprint).next()) {
-            (Cause::Expiry, _) => _ = self.0.remove(&decision.id),
-            (Cause::Commit, Some(first)) => self.0.entry(decision.id.clone()).or_default().add(first, time),
+        match decision.cause {
+            Cause::Expiry => _ = self.0.remove(&decision.id),
+            Cause::Commit => {
+                let Footprint { topics, groups } = &decision.footprint;
+                let first_topic = topics.first().cloned().map(Participant::Topic);
+                for participant in
+                    first_topic.into_iter().chain(groups.iter().cloned().map(Participant::Group))
+                {
+                    self.0.entry(decision.id.clone()).or_default().add(participant, time);
+                }
+            }
             _ => {}
         }
     }

@@ -14,12 +14,6 @@ pub enum Participant {
 }
 
 impl Participant {
-    /// The topics, and then the groups.
-    pub(super) fn all_of(footprint: &Footprint) -> impl Iterator<Item = Self> + Clone {
-        let topics = footprint.topics.iter().cloned().map(Self::Topic);
-        topics.chain(footprint.groups.iter().cloned().map(Self::Group))
-    }
-
     pub(super) fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
             Self::Topic(name) => out.bool(false).text(name.as_str()),
@@ -52,7 +46,8 @@ impl Links {
     }
 
     pub(super) fn add(&mut self, tenant: &TenantName, footprint: &Footprint, time: HybridTime) {
-        let all = Participant::all_of(footprint);
+        let topics = footprint.topics.iter().cloned().map(Participant::Topic);
+        let all = topics.chain(footprint.groups.iter().cloned().map(Participant::Group));
         let Some(first) = all.clone().next() else { return };
         self.pairs.extend(all.map(|other| ((tenant.clone(), [first.clone(), other]), time)));
         if self.pairs.len() > MAX_LINKS_PER_SHARD {
