@@ -18,7 +18,7 @@ use duramen_archive::{
     Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
     SegmentIdentity, SegmentReader, Store, StoreSource,
 };
-use duramen_state::{ShardState, Stream};
+use duramen_state::{Change, ShardState, Stream};
 use duramen_types::compaction::CompactionOp;
 use duramen_types::{
     BranchName, ControlOp, EntryBody, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName,
@@ -75,6 +75,17 @@ impl ErasureRequest {
 
     fn ignores(&self, stream: &Stream) -> bool {
         self.ignored_tombstones.contains(&topic_of(stream))
+    }
+
+    /// Rejects a stream that has neither existed at the checked time nor been deleted by then, because it is probably misspelled.
+    fn check_deleted_streams(&self, is_known: impl Fn(&(TenantName, StreamName)) -> bool) -> Result<()> {
+        match self.deleted_streams.iter().find(|topic| !is_known(topic)) {
+            Some((tenant, name)) => Err(Error::Usage(format!(
+                "the history at the checked time has no deletion of {tenant}/{name}; check the tenant and the name, or omit that --stream \
+                 if the deletion is too old for the history"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Rejects a topic that belongs to this shard and doesn't exist, because it is probably misspelled.
@@ -134,6 +145,7 @@ pub async fn check_erasure(
     let mut deletions = BTreeMap::new();
     let mut counted_topics = BTreeSet::new();
     let mut existing = BTreeSet::new();
+    let mut deleted = BTreeSet::new();
     let mut topics = KeyedTopics::default();
     for shard in inventory.identity.shard_ids() {
         let rows = summary.view.shard(shard).await?;
@@ -143,6 +155,8 @@ pub async fn check_erasure(
         request.check_topics(&state, inventory.identity.shards)?;
         let present = state.streams().map(|(_, stream)| topic_of(stream));
         existing.extend(present.filter(|topic| request.deleted_streams.contains(topic)));
+        let events = state.journal().events().filter(|event| matches!(event.change, Change::Deleted));
+        deleted.extend(events.map(|event| (event.tenant.clone(), event.name.topic())));
         let counted = state.streams().filter(|(id, stream)| {
             !stream.name.is_system() && deletes_keys(request, &state, *id) && !request.ignores(stream)
         });
@@ -152,6 +166,7 @@ pub async fn check_erasure(
             .insert(shard, Box::pin(Deletions::at(history, &rows, request, &state, &retained, later)).await?);
         Box::pin(topics.add_shard(history, &rows, request, &state, &retained)).await?;
     }
+    request.check_deleted_streams(|topic| existing.contains(topic) || deleted.contains(topic))?;
     let own_writer = writer_at(summary.view.branch(), before);
     let restores = RestoreCheck { inventory: &inventory, floor: &floor, before, deletions: &deletions };
     let mut diverged = BTreeSet::new();

@@ -60,6 +60,7 @@ fn checks_pass_only_once_the_value_is_gone() -> Result<()> {
     run_next_day(&machine)?;
     Deadline::after_secs(120).wait(|| machine.run(&commands(PAGE, "Check it")?))?;
     machine.fail(FIND_VALUE, "grep", 1)?;
+    machine.fail(&commands(PAGE, "Check it")?.replace("default/", "other/"), "--check", 2)?;
     let status = machine.run("duramenctl archive snapshot > /dev/null; duramenctl archive status --json")?;
     let status = &serde_json::from_str::<Value>(&status)?["maintenance"];
     ensure!(
