@@ -120,7 +120,7 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             let client = connect(to).await?;
             read::run(&client, &request, waiter).await?;
             if args.as_of.is_none() && !args.follow {
-                transaction::note_held_records(&client, &args.stream, to).await;
+                transaction::warn_of_held_records(&client, &args.stream).await;
             }
             Ok(())
         }

@@ -1,7 +1,6 @@
 //! The `transaction` commands.
 
 use std::collections::BTreeSet;
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use duramen_client::{Client, ErrorCode, SearchOptions, SearchPage, TransactionInfo, when};
@@ -32,17 +31,14 @@ pub async fn run(client: &Client, command: &TransactionCommand, to: &Connection)
     })
 }
 
-/// Tells a person why a read of the topic has ended early. It is only a hint, so failures are ignored.
-pub async fn note_held_records(client: &Client, stream: &StreamName, to: &Connection) {
-    if to.as_json || !std::io::stderr().is_terminal() {
-        return;
-    }
+/// Warns if an open transaction has ended a read of the topic early. The read has succeeded, so failures are ignored.
+pub async fn warn_of_held_records(client: &Client, stream: &StreamName) {
     let topic = stream.topic();
     let mut options = SearchOptions::default();
     options.limit = Some(0);
     let Ok(Ok(page)) = timeout(NOTE_TIMEOUT, client.search(&topic, &options)).await else { return };
     if let Some(held) = HeldRecords::of(client, &topic, &page).await {
-        eprintln!("note: {}", held.describe(&topic));
+        eprintln!("warning: {}", held.describe(&topic));
     }
 }
 

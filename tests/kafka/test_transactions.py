@@ -1,7 +1,6 @@
 """The transaction protocol, and what each kind of reader gets."""
 
 import json
-import os
 import random
 import subprocess
 import time
@@ -19,6 +18,7 @@ from compacted import EAGER, wait_for_pass
 from confluent_kafka import Consumer, TopicPartition
 from java_clients import JavaConsumer
 from librdkafka import GroupConsumer, deliver, new_producer
+from manual import commands_of, run_shell
 from member import StaticMember
 from node import BINARIES, CLIENT_PORT, Node
 from processes import DEADLINE_SECONDS, ENVIRONMENT, CommandError, start, wait_for, wait_until_equal
@@ -395,27 +395,32 @@ def test_table_follower_waits_behind_a_large_open_transaction(node, client, topi
         producer.abort()
 
 
-@pytest.mark.parametrize("command", ["read", "search"])
-def test_terminal_is_told_why_records_are_missing(node, client, topic, command):
+@pytest.mark.parametrize(
+    "command, expected",
+    [("search", "holds back 1 record"), ("search --json", '"held_records":1'), ("read --json", "holds back 1 record")],
+)
+def test_script_is_told_that_an_open_transaction_holds_records(node, client, topic, command, expected):
     client.create(topic)
     producer = RawProducer(client, topic).write(topic, "open")
-    screen, terminal = os.openpty()
-    arguments = [BINARIES / "duramenctl", f"--endpoint={node.host}:{CLIENT_PORT}", command, topic]
-    subprocess.run(arguments, stderr=terminal, env=ENVIRONMENT, timeout=DEADLINE_SECONDS, check=True)
-    os.write(terminal, b"\nend\n")
-    with open(screen) as lines, open(terminal):
-        assert "holds back 1 record" in "".join(iter(lines.readline, "end\n"))
-    producer.abort()
-
-
-@pytest.mark.parametrize("options, expected", [([], "holds back 1 record"), (["--json"], '"held_records":1')])
-def test_script_is_told_that_a_search_has_ended_early(node, client, topic, options, expected):
-    client.create(topic)
-    producer = RawProducer(client, topic).write(topic, "open")
-    arguments = [BINARIES / "duramenctl", f"--endpoint={node.host}:{CLIENT_PORT}", "search", topic, *options]
+    arguments = [BINARIES / "duramenctl", f"--endpoint={node.host}:{CLIENT_PORT}", *command.split(), topic]
     result = subprocess.run(arguments, capture_output=True, text=True, env=ENVIRONMENT, timeout=DEADLINE_SECONDS, check=True)
     producer.abort()
     assert expected in result.stderr
+
+
+@pytest.mark.parametrize(
+    "page, heading",
+    [("disaster-recovery.md", "Continue without a copy of the bucket"), ("export-import.md", "Export from a running node")],
+)
+def test_procedure_that_reads_a_node_stops_at_an_open_transaction(node, client, topic, page, heading):
+    client.create(topic)
+    producer = RawProducer(client, topic).write(topic, "open")
+    until_import = commands_of(page, heading).replace("orders", topic).split("duramenctl --endpoint")[0]
+    with pytest.raises(CommandError, match="exit code 1"):
+        run_shell(node, until_import)
+    producer.commit()
+    wait_until_equal(lambda: node.ctl_json("transaction", "list"), [])
+    run_shell(node, until_import)
 
 
 def test_librdkafka_waits_for_a_pending_offset_although_its_assignment_changes(node, client, topic, group):
