@@ -267,11 +267,12 @@ impl Cluster {
             return Ok(Vec::new());
         }
         let mut ends = Vec::new();
-        for state in self.states().latest_of_all(Selection::Header).await? {
-            let leader = self.find_leader(state.shard()).await?.node.map(ReplicaId::new);
+        for shard in self.local.shards.route_all() {
+            let leader = self.find_leader(shard.clone()).await?.node.map(ReplicaId::new);
             if leader.is_some_and(|node| self.is_too_old_to_reconcile(node)) {
-                let state = state.get();
-                ends.push((state.shard(), state.user_end()));
+                let id = shard.id();
+                let state = self.states().latest(shard, Selection::Header).await?;
+                ends.push((id, state.get().user_end()));
             }
         }
         Ok(ends)
