@@ -17,6 +17,7 @@ mod key_monitor;
 mod lag;
 mod log_throttle;
 mod lost_periods;
+mod lost_policy;
 mod maintenance;
 mod moved;
 mod open;

@@ -40,6 +40,8 @@ impl ArchiveTask {
             // The recovery of a bucket can bring back the fence of an aborted move.
             let fence = timeout(LOOKUP_TIMEOUT, refresh_fence(&self.context));
             let (results, _) = tokio::join!(timeout(FLUSH_TIMEOUT, shards), fence);
+            // The health check reports a maintenance policy that the store has lost.
+            let _ = timeout(LOOKUP_TIMEOUT, Box::pin(self.horizon.refresh(Duration::ZERO))).await;
             results.unwrap_or_default().into_iter().collect()
         })
     }
@@ -51,7 +53,9 @@ impl ArchiveTask {
         for &(id, end) in ends {
             let read_end = async {
                 let log = opened.view.log(id).await?;
-                log.refresh().await.map(|_| log.tip().end)
+                log.refresh().await?;
+                // The view may still have lost manifests, because a follower's failure to rewind is no error.
+                log.check_end().await.map(|()| log.tip().end)
             };
             let problem = match timeout(FLUSH_TIMEOUT, read_end).await {
                 Ok(Ok(stored)) if stored >= end => continue,

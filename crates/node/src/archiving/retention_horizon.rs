@@ -10,6 +10,7 @@ use duramen_types::{HybridTime, Index, ShardId};
 use parking_lot::Mutex;
 
 use super::context::{Context, STORE_TIMEOUT};
+use super::lost_policy::PolicyWatch;
 use crate::errors::expired;
 
 /// A point-in-time read uses a horizon that is at most this old.
@@ -62,6 +63,7 @@ pub(super) struct Horizon {
     context: Arc<Context>,
     expiry: Mutex<Option<Expiry>>,
     merging: Mutex<Option<MergingState>>,
+    policy: Mutex<PolicyWatch>,
     /// The earliest retained index of each shard. A lapsed copy retains none.
     kept_ends: Mutex<Option<Kept>>,
     /// The number of the horizon that was read, or 0 if there was none. `None` until a read has succeeded.
@@ -77,6 +79,7 @@ impl Horizon {
             context,
             expiry: Mutex::default(),
             merging: Mutex::default(),
+            policy: Mutex::default(),
             kept_ends: Mutex::new(Some(Kept::default())),
             number: Mutex::default(),
             read_at: Mutex::default(),
@@ -141,6 +144,7 @@ impl Horizon {
         let read = async {
             let floor = Floor::newest_readable(&self.context.store).await?;
             *self.number.lock() = Some(floor.as_ref().map_or(0, |floor| floor.number));
+            self.policy.lock().observe(floor.as_ref());
             let Some(floor) = floor else { return Ok(()) };
             self.record(&floor, opened.view.branch());
             opened.view.follow_horizon(&floor).await
@@ -182,6 +186,9 @@ impl Horizon {
     }
 
     pub(super) fn expiry_error(&self) -> Option<String> {
+        if let Some(error) = self.policy.lock().error() {
+            return Some(error);
+        }
         if self.expiry()?.has_lapsed {
             return Some(
                 "this node's branch is a copy that has lapsed, so its archived history may have expired; create a new copy"

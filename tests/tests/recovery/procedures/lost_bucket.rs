@@ -41,6 +41,24 @@ fn node_uploads_what_a_lagging_replica_lacks() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn health_fails_until_a_lost_retention_window_is_set_again() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    let set_window = |window: &str| {
+        machine.run(&format!(
+            "duramen-archiver expire --window {window} --delete --yes; duramenctl archive flush"
+        ))
+    };
+    machine.append()?;
+    set_window("40d")?;
+    machine.run(REPLICATE)?;
+    set_window("365d")?;
+    machine.run(COPY_BACK)?;
+    machine.fail(&procedure()?, "health", 1)?;
+    set_window("365d")?;
+    machine.run(&procedure()?).map(drop)
+}
+
 /// A node that has purged the records of `orders` from its WAL, with a replica from before that.
 pub(super) fn with_purged_records() -> Result<Machine> {
     let machine = Machine::start(
