@@ -1,8 +1,10 @@
 //! The commands that show or change a cluster's membership, as seen by one node.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use duramen_types::counted;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -164,30 +166,25 @@ pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), CommandError
     )
 }
 
-/// Polls until the cluster is healthy, and prints its status. If `longest` passes first, prints the last status and fails.
+/// Polls until the cluster is healthy and has the given number of `nodes`, and prints its status. If `longest` passes first, prints the
+/// last status and fails.
 pub async fn wait_until_healthy(
     to: &Connection,
     longest: Duration,
+    nodes: Option<usize>,
     as_json: bool,
 ) -> Result<(), CommandError> {
     let begun = Instant::now();
     let until = begun + longest;
     loop {
         let waited = begun.elapsed().as_secs_f64();
-        let cluster = fetch_status(to).await.map(|mut cluster| {
-            // A node that died a moment ago still counts as up, so require that every node was heard from since this command began.
-            let is_silent = |node: &Value| node["silent_seconds"].as_f64() > Some(waited);
-            if cluster["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_silent)) {
-                cluster["healthy"] = false.into();
-                if let Some(problems) =
-                    cluster["problems"].as_array_mut().filter(|problems| problems.is_empty())
-                {
-                    let message = "a node has not responded since this command began";
-                    problems.push(json!({ "code": "node_unreachable", "node": null, "message": message }));
-                }
+        let mut cluster = fetch_status(to).await;
+        if let Ok(cluster) = &mut cluster {
+            require_responses(cluster, waited);
+            if let Some(expected) = nodes {
+                require_node_count(cluster, expected);
             }
-            cluster
-        });
+        }
         let is_permanent = cluster.as_ref().is_err_and(|error| error.is_access_denied() || error.is_usage());
         let is_healthy = cluster.as_ref().is_ok_and(|cluster| cluster["healthy"].as_bool() == Some(true));
         if is_healthy || is_permanent || Instant::now() + POLL_INTERVAL >= until {
@@ -200,15 +197,43 @@ pub async fn wait_until_healthy(
             return if is_healthy {
                 Ok(())
             } else {
-                Err(CommandError::failed("cluster", what, advice(&cluster)))
+                Err(CommandError::failed("cluster", what, advice(&cluster, nodes)))
             };
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns the advice for a cluster that stays unhealthy.
-fn advice(cluster: &Value) -> &'static str {
+/// Marks the cluster as unhealthy unless every node was heard from in the last `waited` seconds. A node that died a moment ago still
+/// counts as up.
+fn require_responses(cluster: &mut Value, waited: f64) {
+    if items(&cluster["nodes"]).any(|node| node["silent_seconds"].as_f64() > Some(waited)) {
+        cluster["healthy"] = false.into();
+        if items(&cluster["problems"]).next().is_none() {
+            add_problem(cluster, "node_unreachable", "a node has not responded since this command began");
+        }
+    }
+}
+
+/// Marks the cluster as unhealthy unless it has exactly `expected` nodes. The cluster itself misses only the nodes in `cluster.join`.
+fn require_node_count(cluster: &mut Value, expected: usize) {
+    let found = items(&cluster["nodes"]).count();
+    if found != expected {
+        cluster["healthy"] = false.into();
+        let message = format!("the cluster has {}, but --nodes is {expected}", counted(found as u64, "node"));
+        add_problem(cluster, "node_count", &message);
+    }
+}
+
+/// Adds a problem to a status. A status from release 0.2.0 has no such list, and stays unchanged.
+fn add_problem(cluster: &mut Value, code: &str, message: &str) {
+    if let Some(problems) = cluster["problems"].as_array_mut() {
+        problems.push(json!({ "code": code, "node": null, "message": message }));
+    }
+}
+
+/// Returns the advice for a cluster that stays unhealthy. `expected` is the value of `--nodes`.
+fn advice(cluster: &Value, expected: Option<usize>) -> &'static str {
     // Nodes exchange their status every second, and count as up for five seconds after the last exchange.
     let is_unreachable = |node: &Value| node["state"] != "up" || node["silent_seconds"].as_f64() > Some(2.0);
     let (unreachable, reachable): (Vec<_>, Vec<_>) =
@@ -218,6 +243,17 @@ fn advice(cluster: &Value) -> &'static str {
     }
     if shards(cluster).all(|shard| shard["leader"].is_null()) {
         return "start the unreachable nodes; see \"Cluster majority lost\" in the runbook";
+    }
+    if unreachable.is_empty() {
+        match expected.map(|expected| reachable.len().cmp(&expected)) {
+            Some(Ordering::Less) => {
+                return "start the missing nodes; if they are running, check their cluster.join and read their server logs";
+            }
+            Some(Ordering::Greater) => {
+                return "remove the extra nodes with `duramenctl cluster remove`, or correct --nodes";
+            }
+            Some(Ordering::Equal) | None => {}
+        }
     }
     if unreachable.is_empty() && items(&cluster["placement"]["moves"]).next().is_some() {
         return "wait longer if shards are moving; otherwise fix what the moves wait for";
@@ -296,7 +332,7 @@ mod tests {
             (vec![dead], "Cluster node lost"),
         ] {
             let nodes = [vec![node(0.0, true)], others].concat();
-            let hint = advice(&json!({ "nodes": nodes, "shards": [{ "leader": 1 }] }));
+            let hint = advice(&json!({ "nodes": nodes, "shards": [{ "leader": 1 }] }), None);
             assert!(hint.contains(expected), "{hint}");
         }
     }

@@ -175,8 +175,8 @@ async fn run(cli: &Cli, to: &Connection) -> Result<(), CommandError> {
             erasure::run(to, before, json).await
         }
         Command::Cluster { command: ClusterCommand::Status, .. } => cluster::status(to, json).await,
-        Command::Cluster { command: ClusterCommand::WaitHealthy { wait }, .. } => {
-            cluster::wait_until_healthy(to, *wait, json).await
+        Command::Cluster { command: ClusterCommand::WaitHealthy { wait, nodes }, .. } => {
+            cluster::wait_until_healthy(to, *wait, nodes.map(usize::from), json).await
         }
         Command::Cluster { command: ClusterCommand::WaitCaughtUp { wait }, .. } => {
             catch_up::wait(to, *wait).await

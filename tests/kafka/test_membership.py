@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 from manual import play, run_shell, systemctl
-from node import ADMIN_PORT, PEER_PORT
+from node import ADMIN_PORT, PEER_PORT, Node
 from placed import PlacedCluster, number_of, retry
 from processes import CommandError, wait_for, wait_until_equal
 from store import Store
@@ -99,7 +99,8 @@ def test_adding_and_removing_nodes_is_not_done_with_one_of_the_pair(tmp_path):
         assert len(voters(nodes[0])) == 5
 
         leaving = [number_of(node) for node in nodes[3:5]]
-        play(nodes[0], MEMBERSHIP, "Remove nodes", {"$LEAVING": leaving[0]})
+        with pytest.raises(CommandError, match='(?s)exit code 1.*"node_count"'):
+            play(nodes[0], MEMBERSHIP, "Remove nodes", {"$LEAVING": leaving[0], "--nodes 3": "--nodes 3 --wait 3s --json"})
         assert len(voters(nodes[0])) == 4
         # The first removed node still runs.
         play(nodes[0], MEMBERSHIP, "Remove nodes", {"$LEAVING": leaving[1]})
@@ -122,6 +123,13 @@ def test_replacement_is_not_done_while_a_shard_counts_on_the_old_disk(tmp_path):
         play(nodes[2], MEMBERSHIP, "Replace a node")
         assert voters(nodes[0]) == set(map(number_of, nodes[:3]))
         assert_complete(nodes[2])
+
+
+def test_replacement_is_not_done_if_the_node_starts_its_own_cluster(tmp_path):
+    # The new machine has the package's default settings, so it serves none of the cluster's records.
+    with Node(tmp_path, {"archive.url": None}) as node:
+        with pytest.raises(CommandError, match='(?s)exit code 1.*"node_count"'):
+            play(node, MEMBERSHIP, "Replace a node", {"--nodes 3": "--nodes 3 --wait 3s --json"})
 
 
 def test_nodes_that_are_not_seeds_find_each_other_at_new_addresses(tmp_path):
@@ -171,18 +179,22 @@ def test_cluster_gets_a_factor_grows_and_gives_up_a_zone(tmp_path):
         assert "unreachable" in nodes[0].ctl("health", "--wait", "30s")
         with pytest.raises(CommandError, match="unreachable"):
             play(nodes[0], SCALING, "Set a replication factor")
-        assert_unhealthy(nodes[0])
+        running = nodes[0].process
+        with pytest.raises(CommandError, match="exit code 1"):
+            play(nodes[0], "cluster.md", "Rolling restart", {"wait-healthy": "wait-healthy --wait 3s"})
+        assert nodes[0].process is running
         cluster.start([nodes[2]])
         play(nodes[0], SCALING, "Set a replication factor")
         nodes[0].ctl("cluster", "wait-healthy")
 
-        # This node's list has no running node, so only the list of members shows that it is missing.
+        # This node's list has no running node, so the cluster doesn't know that it is missing.
         nodes[3].spawn({"cluster.join": address(nodes[5])})
-        play(nodes[0], SCALING, "Add nodes")
-        assert len(members(nodes[0])) == 3
+        four = {"--nodes 6": "--nodes 4"}
+        with pytest.raises(CommandError, match='(?s)exit code 1.*"node_count"'):
+            play(nodes[0], SCALING, "Add nodes", four | {"--wait 10m": "--wait 3s --json"})
         nodes[3].kill()
         nodes[3].start({"listen.kafka": None})
-        play(nodes[0], SCALING, "Add nodes")
+        play(nodes[0], SCALING, "Add nodes", four)
         assert len(members(nodes[0])) == 4
         assert cluster.shard_counts() == [2, 2, 4, 4]
         wait_until_equal(lambda: codes(nodes[0], "warnings"), {"kafka_port_missing"})
@@ -256,6 +268,8 @@ def test_corrupt_node_that_cannot_rejoin_loses_its_shards(tmp_path):
         corrupt.spawn()
         wait_for("the repair", lambda: number not in voters(nodes[0]))
         assert "node_ineligible" in codes(nodes[0], "problems")
+        with pytest.raises(CommandError, match="exit code 1"):
+            play(nodes[0], "RUNBOOK.md", "Cluster node corrupt", {"wait-healthy": "wait-healthy --wait 1s"})
 
 
 def test_recovery_needs_stopped_voters_but_no_unrelated_node(tmp_path):
@@ -284,6 +298,10 @@ def test_recovery_needs_stopped_voters_but_no_unrelated_node(tmp_path):
         assert_unhealthy(operator)
         cluster.start([unrelated])
         assert_complete(unrelated)
+        # No node has replaced the lost ones yet.
+        with pytest.raises(CommandError, match='(?s)exit code 1.*"node_count"'):
+            operator.ctl("cluster", "wait-healthy", "--nodes", "6", "--wait", "1s", "--json")
+        operator.ctl("cluster", "wait-healthy", "--nodes", "4")
 
 
 @pytest.mark.slow

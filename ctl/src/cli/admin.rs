@@ -23,11 +23,16 @@ pub enum ClusterCommand {
     #[command(after_help = examples![
         "# Wait between two steps of a rolling restart",
         "duramenctl cluster wait-healthy --wait 5m",
+        "# Wait until a cluster has grown to five nodes",
+        "duramenctl cluster wait-healthy --nodes 5 --wait 10m",
     ])]
     WaitHealthy {
         /// Maximum time to wait.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = timeout)]
         wait: Duration,
+        /// Exact number of nodes that the cluster must have. Without it, a new node that never joins may go unnoticed.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+        nodes: Option<u16>,
     },
     /// Wait until one node has caught up.
     ///
