@@ -546,8 +546,11 @@ impl Store {
         let url = Arc::clone(&self.inner.url);
         match error {
             FormatError::Damaged(reason) if crate::relocation::is_marker_error(&reason) => {
-                crate::AccessProblem::Moved
-                    .error(self, "it has moved; `duramen-restore show moved.json` shows its new location")
+                let reason = format!(
+                    "it has moved, and {key} is a fence marker; `duramen-restore show moved.json` shows its new location. If that \
+                     move was aborted, see \"Bucket lost\" in the runbook"
+                );
+                crate::AccessProblem::Moved.error(self, reason)
             }
             FormatError::Damaged(reason @ duramen_types::DecodeError::Version { .. }) => {
                 Error::Newer { key, url, reason }
