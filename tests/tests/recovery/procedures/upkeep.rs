@@ -1,11 +1,15 @@
-//! The procedures that change an archive: a move, expiry, and the rebuild of its identity.
+//! The procedures that change an archive: a move, expiry, maintenance, and the rebuild of its identity.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use duramen_tests::Deadline;
+use serde_json::Value;
 
 use super::{EXPORT, LOSE_LAST_MANIFEST, LOSE_LAST_SEGMENT, Machine, ON_REQUEST, blocks, commands, inline};
 
+const RUNBOOK: &str = "RUNBOOK.md";
+
 /// A machine with 20 archived records, and with the variables of "Copy and switch over".
-fn start() -> Result<Machine> {
+pub(super) fn start() -> Result<Machine> {
     let machine = Machine::start(&format!("{ON_REQUEST}\nNEW=./moved\nKEY=file:new.key"))?;
     machine.append()?;
     machine.append()?;
@@ -54,13 +58,82 @@ fn expiry_is_enabled_only_for_a_complete_archive() -> Result<()> {
     Ok(())
 }
 
+/// A machine with 20 archived records, whose node refreshes the metric of the horizon every second. Maintenance has run once.
+fn with_maintenance() -> Result<Machine> {
+    let machine = Machine::start(&format!("{ON_REQUEST}\nDURAMEN_ARCHIVE__SNAPSHOT_SCHEDULE='* * * * * *'"))?;
+    machine.append()?;
+    machine.append()?;
+    machine.run("duramen-archiver expire --window 30d --hosted --delete --yes")?;
+    Ok(machine)
+}
+
+/// Moves the first segment of `orders` to `lost`, and returns its key.
+fn lose_first_segment(machine: &Machine) -> Result<String> {
+    let key = machine.run("cd archive; ls main/shard-0001/segments/* | sed -n 1p; cd ..")?.trim().to_owned();
+    machine.run(&format!("mv archive/{key} lost"))?;
+    Ok(key)
+}
+
+#[test]
+fn horizon_rises_only_once_a_lost_segment_is_accepted() -> Result<()> {
+    const HEADING: &str = "Nothing expires";
+    const DAILY_RUN: &str = "duramen-archiver expire --hosted --delete";
+    let machine = with_maintenance()?;
+    let metric = inline(RUNBOOK, HEADING, "duramen_archive_floor")?;
+    let horizon = || -> Result<f64> {
+        Ok(machine.run(&format!("duramenctl metrics | sed -n 's/^{metric} //p'"))?.trim().parse()?)
+    };
+    let horizon_after = |earlier: f64| {
+        let found = horizon()?;
+        ensure!(found > earlier, "the horizon is still at {found}");
+        Ok(found)
+    };
+    let first = Deadline::after_secs(30).wait(|| horizon_after(0.0))?;
+    let key = lose_first_segment(&machine)?;
+    machine.run("ls archive/_floors > horizons")?;
+    ensure!(machine.fail(&commands(RUNBOOK, HEADING)?, "expire", 1)?.contains(&key));
+    machine.fail(DAILY_RUN, "expire", 1)?;
+    machine.run("ls archive/_floors | diff - horizons")?;
+
+    let accept = inline(RUNBOOK, HEADING, "duramen-archiver expire --delete --lost")?.replace("KEY", &key);
+    machine.fail(&format!("{accept} --hosted"), "expire", 2)?;
+    machine.run(&format!("{accept} --hosted --yes\n{}", commands(RUNBOOK, HEADING)?))?;
+    Deadline::after_secs(30).wait(|| {
+        machine.append()?;
+        machine.run(DAILY_RUN)?;
+        horizon_after(first)
+    })?;
+    Ok(())
+}
+
+#[test]
+fn maintenance_has_no_new_run_while_a_segment_is_missing() -> Result<()> {
+    const HEADING: &str = "Maintenance has stalled";
+    let machine = with_maintenance()?;
+    let status = format!("{} --json", commands(RUNBOOK, HEADING)?.trim_end());
+    let last_run = || {
+        let status: Value = serde_json::from_str(&machine.run(&status)?)?;
+        status["maintenance"]["finished"].as_u64().with_context(|| status.to_string())
+    };
+    machine.run("duramen-archiver expire --pause")?;
+    let first = last_run()?;
+    let key = lose_first_segment(&machine)?;
+    let resume = inline(RUNBOOK, HEADING, "duramen-archiver expire --hosted")?;
+    ensure!(machine.fail(&resume, "expire", 1)?.contains(&key));
+    ensure!(last_run()? == first);
+
+    machine.run(&format!("mv lost archive/{key}; {resume}"))?;
+    ensure!(last_run()? > first && machine.count(EXPORT)? == 20);
+    Ok(())
+}
+
 #[test]
 fn identity_is_rebuilt_only_with_a_count_that_hides_no_shard() -> Result<()> {
     let machine = start()?;
     let block = blocks("verify-and-repair.md", "Rebuild the archive's identity", "bash")?.concat();
     let is_encrypted = duramen_tests::test_key_variables().into_iter().next().is_some();
     if is_encrypted {
-        // `encryption/lost_identity.rs` covers that command.
+        // `lost_keys.rs` covers that command.
         return Ok(());
     }
     let plain = Vec::from_iter(block.lines().filter(|line| !line.contains("--key"))).join("\n");
