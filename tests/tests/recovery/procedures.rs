@@ -3,6 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
+mod aborted_moves;
 mod erasure;
 mod gaps;
 mod kept_points;

@@ -26,7 +26,7 @@ const SMALL_CHECKPOINTS: &str = "FAILPOINTS=checkpoint.small=return";
 const MAX_STEPS: usize = 20;
 
 /// The page's function, for an archive in a directory.
-const SET_ASIDE: &str = r#"set_aside() {
+pub(super) const SET_ASIDE: &str = r#"set_aside() {
   for first in "$1" "${1/\/manifest\//\/checkpoint\/}"; do
     for file in "archive/${first%/*}"/*; do
       if [[ -f $file && ! $file < archive/$first ]]; then mkdir -p "aside/${first%/*}"; mv "$file" "aside/${first%/*}"; fi
@@ -41,7 +41,9 @@ fn key_to_set_aside(output: &str, has_flushed: bool) -> Option<&str> {
     let referrer = |suffix: &str| findings.iter().find_map(|(_, reason)| reason.strip_suffix(suffix));
     let gap = findings.iter().find(|(_, reason)| reason.ends_with("or its checkpoint exists"));
     let report = if has_flushed { referrer(" lists it") } else { None };
+    let marker = output.split_once(" is a fence marker").and_then(|(before, _)| before.rsplit(' ').next());
     gap.map(|(key, _)| *key)
+        .or(marker)
         .or_else(|| referrer(" refers to it"))
         .or_else(|| referrer(" names it as its predecessor"))
         .or(report)

@@ -8,8 +8,8 @@ use super::{EXPORT, Machine, ON_REQUEST, READ, commands};
 use crate::archive::expiry::expire_through;
 use crate::cluster::Cluster;
 
-const REPLICATE: &str = "cp -a archive replica";
-const COPY_BACK: &str = "find archive -type f -delete; cp -a replica/. archive";
+pub(super) const REPLICATE: &str = "cp -a archive replica";
+pub(super) const COPY_BACK: &str = "find archive -type f -delete; cp -a replica/. archive";
 
 pub(super) fn procedure() -> Result<String> {
     commands("disaster-recovery.md", "Recover a lost bucket")
@@ -59,20 +59,26 @@ fn health_fails_until_a_lost_retention_window_is_set_again() -> Result<()> {
     machine.run(&procedure()?).map(drop)
 }
 
-/// A node that has purged the records of `orders` from its WAL, with a replica from before that.
-pub(super) fn with_purged_records() -> Result<Machine> {
-    let machine = Machine::start(
-        "DURAMEN_ARCHIVE__SEGMENT_AGE=1s\nDURAMEN_LOCAL_RETENTION__BYTES=0B\nDURAMEN_WAL__SEGMENT_SIZE=1MiB\n\
-         DURAMEN_LOG__RECORD_LIMIT=64KiB\nDURAMEN_LOG__BATCH_LIMIT=128KiB",
-    )?;
-    machine.append()?;
-    machine.run(REPLICATE)?;
+/// The settings of a node that keeps no archived WAL segment.
+pub(super) const PURGING: &str = "DURAMEN_ARCHIVE__SEGMENT_AGE=1s\nDURAMEN_LOCAL_RETENTION__BYTES=0B\n\
+    DURAMEN_WAL__SEGMENT_SIZE=1MiB\nDURAMEN_LOG__RECORD_LIMIT=64KiB\nDURAMEN_LOG__BATCH_LIMIT=128KiB";
+
+/// Appends to another stream until a [`PURGING`] node has deleted its first WAL segment.
+pub(super) fn purge_wal(machine: &Machine) -> Result<()> {
     let first = machine.run("ls /var/lib/duramen/wal | sed -n 1p")?;
     machine.run(
         "head -c 2000000 /dev/urandom | base64 -w 50000 | duramenctl append bulk --batch-records 1; duramenctl archive flush",
     )?;
-    Deadline::after_secs(60)
-        .wait(|| machine.run(&format!("test ! -e /var/lib/duramen/wal/{}", first.trim())))?;
+    let is_purged = format!("test ! -e /var/lib/duramen/wal/{}", first.trim());
+    Deadline::after_secs(60).wait(|| machine.run(&is_purged)).map(drop)
+}
+
+/// A node that has purged the records of `orders` from its WAL, with a replica from before that.
+pub(super) fn with_purged_records() -> Result<Machine> {
+    let machine = Machine::start(PURGING)?;
+    machine.append()?;
+    machine.run(REPLICATE)?;
+    purge_wal(&machine)?;
     Ok(machine)
 }
 
@@ -161,20 +167,6 @@ fn marker_that_returns_does_not_delete_an_undeleted_branch() -> Result<()> {
     machine.run("duramen-restore branch delete year-end")?;
     ensure!(deleted()?, "a new deletion counts");
     Ok(())
-}
-
-#[test]
-fn fence_that_returns_fails_the_procedure_until_the_next_abort() -> Result<()> {
-    let machine = Machine::start(ON_REQUEST)?;
-    machine.append()?;
-    machine.run("duramen-archiver copy --to ./other --finish; cp -a archive replica; rm -r other")?;
-    let abort = "duramen-archiver copy --to ./other --abort --destination-lost";
-    machine.run(abort)?;
-    machine.run("cp replica/moved.json archive")?;
-    let outcome = machine.try_run(&procedure()?)?;
-    ensure!(outcome.code != 0 && outcome.output.contains("--abort --destination-lost"), "{outcome:?}");
-    machine.run(abort)?;
-    machine.run(&procedure()?).map(drop)
 }
 
 #[test]
