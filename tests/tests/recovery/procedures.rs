@@ -11,6 +11,7 @@ mod lost_bucket;
 mod lost_disk;
 mod restores;
 mod salvage;
+mod stream_restores;
 mod upkeep;
 mod versioned_bucket;
 
