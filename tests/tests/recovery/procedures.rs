@@ -9,6 +9,7 @@ mod gaps;
 mod kept_points;
 mod lost_bucket;
 mod lost_disk;
+mod lost_keys;
 mod restores;
 mod salvage;
 mod stream_restores;
