@@ -5,6 +5,7 @@
 
 mod aborted_moves;
 mod erasure;
+mod exports;
 mod gaps;
 mod kept_points;
 mod lost_bucket;

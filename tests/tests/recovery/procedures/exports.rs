@@ -1,0 +1,72 @@
+//! The procedures of the page on export and import.
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use super::lost_bucket::{COPY_BACK, REPLICATE, with_purged_records};
+use super::{LOSE_LAST_SEGMENT, Machine, ON_REQUEST, READ, blocks, commands, inline, now};
+
+const PAGE: &str = "export-import.md";
+
+#[test]
+fn export_fails_or_warns_if_it_may_lack_records() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    let export = commands(PAGE, "Export from the archive")?;
+    machine.append()?;
+    let output = machine.run(&export)?;
+    ensure!(output.contains("10 all.jsonl") && !output.contains("warning"), "{output}");
+
+    machine.run(&format!("rm all.jsonl; {REPLICATE}; {LOSE_LAST_SEGMENT}"))?;
+    machine.fail(&export, "export", 3)?;
+    machine.run(&format!("test ! -e all.jsonl; {COPY_BACK}"))?;
+    let _staging = machine.start_staging()?;
+    let output = machine.run(&export)?;
+    ensure!(output.contains("warning: the branch is ambiguous"), "{output}");
+    Ok(())
+}
+
+#[test]
+fn export_from_a_node_fails_at_records_that_it_cannot_read() -> Result<()> {
+    let machine = with_purged_records()?;
+    machine.run(
+        "duramenctl archive snapshot; systemctl stop duramen
+         for file in replica/main/shard-0001/segments/*; do rm archive/${file#replica/}; done
+         systemctl start duramen",
+    )?;
+    machine.fail(&commands(PAGE, "Export from a running node")?, "read orders", 1).map(drop)
+}
+
+#[test]
+fn streams_are_not_brought_back_from_a_lagging_replica() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run(REPLICATE)?;
+    machine.append()?;
+    let procedure = commands(PAGE, "Bring many streams back")?.replace("2026-11-21T14:29:59Z", &now());
+    machine.run("duramenctl stream delete orders; duramenctl archive flush")?;
+    machine.fail(&format!("DURAMEN_ARCHIVE=./replica\n{procedure}"), "export", 4)?;
+    machine.run(&procedure)?;
+    ensure!(machine.count(READ)? == 20);
+    Ok(())
+}
+
+#[test]
+fn counts_differ_if_a_producer_outlives_the_change_of_shards() -> Result<()> {
+    const HEADING: &str = "Change the number of shards";
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.run("seq 10 | duramenctl append orders")?;
+    machine.run(&commands(PAGE, HEADING)?)?;
+    let second = blocks(PAGE, HEADING, "bash")?.concat();
+    let (serve, import) = second.split_once('\n').context("two commands")?;
+    machine.start_second(serve)?;
+    machine.run(import)?;
+
+    let tail = |list: &str| -> Result<Option<u64>> {
+        Ok(serde_json::from_str::<Value>(&machine.run(&format!("{list} --json"))?)?["tail"].as_u64())
+    };
+    let new = inline(PAGE, HEADING, "duramenctl --endpoint")?;
+    ensure!(tail(&new)? == Some(10) && tail("duramenctl stream list")? == Some(10));
+    machine.run("echo late | duramenctl append orders")?;
+    ensure!(tail(&new)? != tail("duramenctl stream list")?);
+    Ok(())
+}
