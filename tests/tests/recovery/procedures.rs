@@ -11,6 +11,7 @@ mod kept_points;
 mod lost_bucket;
 mod lost_disk;
 mod lost_keys;
+mod possibly_lost;
 mod restores;
 mod salvage;
 mod stream_restores;

@@ -56,7 +56,7 @@ fn repair_succeeds_only_if_the_archive_has_the_corrupt_records() -> Result<()> {
 }
 
 /// The commands that move a stopped node's files aside and copy its history, and the one that serves the copy.
-fn copy_procedure() -> Result<[String; 2]> {
+pub(super) fn copy_procedure() -> Result<[String; 2]> {
     let move_aside = blocks(PAGE, SALVAGE, "sh")?.swap_remove(0);
     let Ok([copy, serve]) = <[String; 2]>::try_from(blocks(PAGE, DIVERGED, "bash")?) else {
         bail!("other blocks")
