@@ -4,10 +4,11 @@ use anyhow::{Result, ensure};
 use duramen_tests::Deadline;
 use serde_json::Value;
 
-use super::{Machine, commands, now};
+use super::{Machine, commands, inline, now};
 use crate::archive::merging::Maintainer;
 
 const PAGE: &str = "erasure.md";
+const ERASING: &str = "DURAMEN_LOCAL_RETENTION__AGE=1s\nDURAMEN_ARCHIVE__SEGMENT_AGE=1s";
 const FIND_VALUE: &str = "grep -rl PLANTED archive /var/lib/duramen";
 
 /// The commands of a section, with a yes to their confirmation.
@@ -17,7 +18,7 @@ fn confirmed(heading: &str) -> Result<String> {
 
 /// A machine with erasure, whose stream `customers` has an archived value.
 fn set_up() -> Result<Machine> {
-    let machine = Machine::start("DURAMEN_LOCAL_RETENTION__AGE=1s\nDURAMEN_ARCHIVE__SEGMENT_AGE=1s")?;
+    let machine = Machine::start(ERASING)?;
     machine.run("duramenctl stream create customers --compression none")?;
     machine.run("echo PLANTED | duramenctl append customers; duramenctl archive flush")?;
     machine.fail(&commands(PAGE, "Set it up")?, "expire", 2)?;
@@ -38,8 +39,13 @@ fn run_next_day(machine: &Machine) -> Result<()> {
 
 /// The causes that the page's first check reports, with further options.
 fn causes(machine: &Machine, options: &str) -> Result<Vec<String>> {
-    let check = commands(PAGE, "Check it")?.lines().next().unwrap_or_default().to_owned();
-    let output = machine.fail(&format!("{check} {options} --json 2> errors"), "--check", 1)?;
+    causes_of(machine, &commands(PAGE, "Check it")?.replace("--check", &format!("--check {options}")))
+}
+
+/// The causes that the first of these checks reports.
+fn causes_of(machine: &Machine, checks: &str) -> Result<Vec<String>> {
+    let check = checks.lines().next().unwrap_or_default();
+    let output = machine.fail(&format!("{check} --json 2> errors"), "--check", 1)?;
     let report: Value = serde_json::from_str(&output)?;
     let findings = report["findings"].as_array().into_iter().flatten();
     Ok(findings.filter_map(|finding| finding["cause"].as_str()).map(str::to_owned).collect())
@@ -101,6 +107,56 @@ fn check_fails_after_a_recovery_has_undone_the_deletion() -> Result<()> {
     let found = causes(&machine, "")?;
     ensure!(found.contains(&"undone".to_owned()) && found.contains(&"not_deleted".to_owned()), "{found:?}");
     Ok(())
+}
+
+#[test]
+fn value_in_another_partition_needs_its_own_tombstone() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let mut machine = Machine::start(ERASING)?;
+    machine.run(&confirmed("Set it up")?)?;
+    let step = |start: &str| -> Result<String> {
+        Ok(inline(PAGE, "Check it", start)?.replace("TOPIC", "customers").replace("KEY", "ada"))
+    };
+    let tombstone = |partition: u8| anyhow::Ok(step("echo")?.replace(":N,", &format!(":{partition},")));
+    let other_record = |partition: u8| {
+        format!("echo other | duramenctl append {}", ["customers", "customers~1"][usize::from(partition)])
+    };
+    let search = step("duramenctl search")?;
+    let check = commands(PAGE, "Check it")?.replace("--stream default/customers", "");
+    let ignore =
+        inline(PAGE, "Check it", "--ignore-partitioning")?.replace("TENANT/TOPIC", "default/customers");
+    machine.run(&format!(
+        r#"duramenctl stream create customers --partitions 2 --compact --compression none --setting max.compaction.lag.ms=1
+           echo '{{"key":"ada","value":"PLANTED"}}' | duramenctl append customers --import
+           {}; {}"#,
+        tombstone(1)?,
+        other_record(1)
+    ))?;
+    machine.time = now();
+    machine.run("duramenctl archive flush")?;
+    ensure!(causes_of(&machine, &check)?.contains(&"partitioning".to_owned()));
+    ensure!(machine.run(&search)?.contains("PLANTED"));
+
+    // The tombstone is in the partition's newest batch.
+    machine.run(&tombstone(0)?)?;
+    machine.time = now();
+    machine.run("duramenctl archive flush")?;
+    let check = check.replace("--check", &format!("--check {ignore}"));
+    ensure!(causes_of(&machine, &check)?.contains(&"tombstones".to_owned()));
+
+    machine.run(&other_record(0))?;
+    Deadline::after_secs(60).wait(|| {
+        let found = machine.run(&search)?;
+        ensure!(!found.contains("PLANTED"), "{found}");
+        Ok(())
+    })?;
+    machine.time = now();
+    machine.run(&confirmed("Erase sooner")?)?;
+    run_next_day(&machine)?;
+    Deadline::after_secs(120).wait(|| machine.run(&check))?;
+    machine.fail(FIND_VALUE, "grep", 1).map(drop)
 }
 
 #[test]
