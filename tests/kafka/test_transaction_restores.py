@@ -629,3 +629,15 @@ def test_node_restored_during_a_rollback_is_ready_after_all_swaps(tmp_path):
         node.start({"archive.branch": "swapping"})
         assert fetch_committed(client, application.output) == []
         application.assert_has([])
+
+
+def test_revert_names_the_earlier_records_of_an_undecided_transaction(node, client, topic):
+    client.create(topic, 2)
+    producer = RawProducer(client, topic)
+    producer.write(topic, "kept").commit()
+    producer.write(topic, "good").write(topic, "good")
+    good = now()
+    producer.write(topic, "bad", [1]).commit()
+    [plan] = node.ctl_json("stream", "restore", topic, "--revert", "--as-of", good, "--dry-run")
+    [warning] = (warning for warning in plan["warnings"] if "up to 2 records" in warning)
+    assert f"offset 1 of {topic}" in warning

@@ -124,6 +124,25 @@ impl Effects<'_> {
         }
     }
 
+    /// The records of undecided transactions precede the restored tail, so the plan's counts treat them as restored.
+    fn warn_about_undecided_records(&self, warnings: &mut Vec<String>) {
+        let mut starts = Vec::new();
+        let mut offsets = 0;
+        for Plan { spec, .. } in self.plans {
+            if let Some(first) = spec.extension.first_undecided.filter(|first| *first < spec.end) {
+                starts.push(format!("offset {first} of {}", spec.name));
+                offsets += spec.end.since(first);
+            }
+        }
+        if let Some(starts) = listed(&starts, MAX_NAMES) {
+            warnings.push(format!(
+                "Those transactions lose up to {} from before that time too, which the counts and `search --since` omit. To see them \
+                 afterwards, read as of a time before this restore, from {starts}.",
+                counted(offsets, "record")
+            ));
+        }
+    }
+
     fn warn_about_records(&self, warnings: &mut Vec<String>) {
         let Plan { spec, events, .. } = &self.plans[0];
         if self.omitted > 0 {
@@ -140,6 +159,9 @@ impl Effects<'_> {
             warnings.push(describe_other_version(events, spec.as_of));
         }
         self.warn_about_transactions(warnings);
+        if spec.mode == RestoreMode::Replace && spec.live.is_some() {
+            self.warn_about_undecided_records(warnings);
+        }
         if self.any(|plan| plan.spec.extension.gaps_end > Offset::ZERO) {
             warnings.push("The records were compacted at that time, so the restored offsets have gaps, and the counts include them.".to_owned());
         }
