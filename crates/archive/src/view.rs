@@ -204,13 +204,14 @@ impl BranchView {
     }
 
     /// Whether the last manifest that this view has read of its own branch is missing from the store, or was replaced, or if the view ends
-    /// at a missing manifest or uses a lost base. Costs one request, and a few more if the shard has a base.
+    /// at a missing manifest or uses a lost base. Costs two requests, and a few more if the shard has a base.
     #[doc(hidden)]
     pub async fn has_lost_end(&self, shard: ShardId) -> Result<bool> {
         let own = self.inner.logs.last().and_then(|logs| logs.get(usize::from(shard.get())));
         let Some(log) = own.and_then(OnceCell::get) else { return Ok(false) };
         if matches!(log.check_whole(), Err(crate::Error::MissingManifest { .. }))
             || log.has_lost_base().await?
+            || log.is_end_rewritten().await?
         {
             return Ok(true);
         }

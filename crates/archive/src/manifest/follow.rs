@@ -228,6 +228,10 @@ impl ManifestLog {
             state = newer;
         }
         self.catch_up(&mut state).await?;
+        // A repeated upload can end where the lost one did, so the new manifests continue the remembered ones without an error.
+        if state.next > before && Box::pin(self.is_end_rewritten()).await? {
+            state = self.load().await?;
+        }
         let state = self.settle(before, Ok(state)).await?;
         if state.next < before {
             return Err(self.gap(format!("manifest {} has disappeared", state.next)));

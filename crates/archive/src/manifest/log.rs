@@ -1,6 +1,7 @@
 //! Opening, following and committing to the manifest log of one shard of one branch.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_failpoint::Point;
@@ -224,20 +225,49 @@ impl ManifestLog {
         let Some(manifest) = self.read(number).await? else {
             return Err(self.gap(format!("manifest {number} was committed, but is missing")));
         };
-        let rows = Rows::new(self.clone(), Arc::clone(&state));
-        let is_replaced = rows.base().is_some_and(|base| number <= base.manifest);
-        for row in if is_replaced { &[][..] } else { &manifest.rows } {
-            if rows.containing(row.first).await?.as_ref() != Some(row) {
-                let reason =
-                    format!("its segment {}..{} differs from the one that was committed", row.first, row.end);
-                return Err(self.shared.store.unreadable(&key, DecodeError::invalid("manifest", reason)));
-            }
+        if let Some(Range { start, end }) = self.find_unknown_segment(&state, &manifest).await? {
+            let reason = format!("its segment {start}..{end} differs from the one that was committed");
+            return Err(self.shared.store.unreadable(&key, DecodeError::invalid("manifest", reason)));
         }
         if number.next() == state.next {
             // This also checks a manifest without rows, which records only the previous end.
             self.check_last(&state, &manifest)?;
         }
         Ok(manifest.end().0)
+    }
+
+    /// The entries of the first segment that `manifest` lists, and `state` doesn't. A manifest that a base covers has none.
+    async fn find_unknown_segment(
+        &self,
+        state: &Arc<LogState>,
+        manifest: &Manifest,
+    ) -> Result<Option<Range<Index>>> {
+        let rows = Rows::new(self.clone(), Arc::clone(state));
+        if rows.base().is_some_and(|base| manifest.number <= base.manifest) {
+            return Ok(None);
+        }
+        for row in &manifest.rows {
+            if rows.containing(row.first).await?.as_ref() != Some(row) {
+                return Ok(Some(row.first..row.end));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the store has other segments under the number of the last manifest that was read, because a writer has uploaded lost
+    /// entries again. The remembered segments may then not exist. A missing or corrupt manifest is left to the other checks.
+    #[doc(hidden)]
+    pub async fn is_end_rewritten(&self) -> Result<bool> {
+        let state = self.state();
+        let Some(last) = state.next.previous() else { return Ok(false) };
+        let differs = async {
+            let Some(manifest) = self.read(last).await? else { return Ok(false) };
+            Ok(manifest.number == last && self.find_unknown_segment(&state, &manifest).await?.is_some())
+        };
+        match differs.await {
+            Err(error) if Error::is_unreadable(&error) => Ok(false),
+            differs => differs,
+        }
     }
 
     /// Checks that the last manifest that was read is still in the store. Fails with [`Error::Gap`] if it is gone or belongs to another

@@ -376,3 +376,25 @@ async fn every_reader_meets_a_manifest_of_the_raised_level() {
         }
     }
 }
+
+#[tokio::test]
+async fn reader_forgets_the_segment_of_a_rewritten_manifest() {
+    let store = memory();
+    let options = LogOptions { checkpoint_every: 100, rows_per_page: 100 };
+    let writer = open(&store, options).await;
+    extend(&writer).await.unwrap();
+    let lost = extend(&writer).await.unwrap();
+    let reader = open(&store, options).await;
+    assert!(!reader.is_end_rewritten().await.unwrap());
+
+    let old = reader.read(lost).await.unwrap().unwrap().rows[0].clone();
+    store.delete(&reader.manifest_key(lost)).await.unwrap();
+    let writer = open(&store, options).await;
+    let new = SegmentRow { id: SegmentId::from_bytes([9; 16]), ..(*old).clone() };
+    writer.commit(committer(), rows(vec![new.clone()])).await.unwrap();
+    assert!(reader.is_end_rewritten().await.unwrap());
+
+    extend(&writer).await.unwrap();
+    assert_eq!(reader.refresh().await.unwrap(), 1);
+    assert_eq!(reader.rows().containing(new.first).await.unwrap().as_deref(), Some(&new));
+}

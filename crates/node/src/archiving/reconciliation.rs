@@ -77,15 +77,19 @@ impl ArchiveTask {
             return Ok(());
         }
         let Err(error) = self.rewind(opened, id).await else { return Ok(()) };
-        if !self.uploads.led().any(|(shard, _)| shard.id == id) {
+        let Some((shard, _)) = self.uploads.led().find(|(shard, _)| shard.id == id) else {
             tracing::debug!(shard = %id, %error, "failed to follow an archive that has lost manifests");
             return Ok(());
-        }
-        let message = format!(
+        };
+        let mut message = format!(
             "the archive at {} has lost entries of shard {id}, which can't be uploaded again: {error}. Put the missing objects back, or \
              see \"Bucket lost\" in the runbook",
             self.url()
         );
+        if shard.has_peers() && matches!(error, RewindError::Purged { .. }) {
+            message +=
+                ". Another replica may still have them, so first stop the shard's leader, and flush again";
+        }
         Err(Error::new(Code::Unavailable, message))
     }
 
@@ -115,8 +119,10 @@ impl ArchiveTask {
         }
         drop(slot);
         drop(no_cycles);
-        // This includes the node's own entries, because a follower may have purged them. The flush retries, and reports any error.
-        let _ = self.uploads.cut(opened, shard, lost_end, UploadTrigger::AnyEntry).await;
+        // This includes the node's own entries, because a follower may have purged them. It goes past the lost end, so that a node which
+        // remembers the lost manifests can't continue them with the new ones. The flush retries, and reports any error.
+        let through = lost_end.max(shard.view.progress().end);
+        let _ = self.uploads.cut(opened, shard, through, UploadTrigger::AnyEntry).await;
         Ok(())
     }
 }

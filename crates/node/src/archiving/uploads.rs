@@ -300,6 +300,10 @@ impl Uploads {
         if slot.archiver.is_none() || slot.term != term {
             let open = async {
                 let log = opened.view.log(shard.id).await?;
+                // This node may have missed a flush that has uploaded lost entries again. Its checkpoints must not list the lost segments.
+                if log.is_end_rewritten().await? {
+                    opened.view.rewind(shard.id, Index::ZERO).await?;
+                }
                 log.refresh().await?;
                 open_shard(&self.context, shard, None, &opened.view, &opened.history, &opened.tiering).await
             };
