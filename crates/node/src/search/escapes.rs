@@ -1,13 +1,13 @@
-//! Replaces the Unicode escapes in JSON text, which many writers use for every character outside ASCII.
+//! Replaces the optional escapes in JSON text. Many writers escape every character outside ASCII, and PHP also escapes slashes.
 
 use memchr::{memchr, memmem};
 
 /// The length of one escaped UTF-16 code unit.
 const UNIT_BYTES: usize = 6;
 
-/// The text with each `\uXXXX` replaced by its character, or `None` if it has no such escape. Other escapes stay.
+/// The text with each `\uXXXX` and `\/` replaced by its character, or `None` if it has no such escape. Other escapes stay.
 pub(super) fn unescape(text: &[u8]) -> Option<Vec<u8>> {
-    memmem::find(text, br"\u")?;
+    memmem::find(text, br"\u").or_else(|| memmem::find(text, br"\/"))?;
     let mut plain = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some(start) = memchr(b'\\', rest) {
@@ -17,6 +17,10 @@ pub(super) fn unescape(text: &[u8]) -> Option<Vec<u8>> {
             Some(character) => {
                 plain.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 character.len_utf16() * UNIT_BYTES
+            }
+            None if rest.starts_with(br"\/") => {
+                plain.push(b'/');
+                2
             }
             None => {
                 // The second byte may be an escaped backslash, which starts no escape.
@@ -46,11 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_valid_unicode_escapes_are_replaced() {
+    fn only_valid_optional_escapes_are_replaced() {
         for (text, expected) in [
             (r"Z\u00fcrich \u00C9", Some("Zürich É")),
             (r"\ud83d\ude00!", Some("😀!")),
             (r"\\u00fc \n \ud83d \u00f \", Some(r"\\u00fc \n \ud83d \u00f \")),
+            (r"shop\/cart \\/", Some(r"shop/cart \\/")),
             (r"a\nb", None),
         ] {
             assert_eq!(unescape(text.as_bytes()).as_deref(), expected.map(str::as_bytes), "{text}");
