@@ -118,13 +118,19 @@ impl DeletionMarker {
     /// Writes the marker. Fails with [`Error::Exists`](crate::Error::Exists) if the branch has another one.
     pub async fn write(&self, store: &Store) -> Result<()> {
         crate::check_not_moved(store).await?;
-        let key = DocumentKey::DeletionMarker(self.branch.clone());
-        if let Some(old) = Self::read_stored(store, &self.branch).await?
-            && old.is_cancelled(store).await?
-        {
-            store.delete_document(&key).await?;
+        Self::remove_if_cancelled(store, &self.branch).await?;
+        store.create_document(&DocumentKey::DeletionMarker(self.branch.clone()), self.encode()).await
+    }
+
+    /// Removes a cancelled marker that has returned, because release 0.4.0 would obey it.
+    #[doc(hidden)]
+    pub async fn remove_if_cancelled(store: &Store, branch: &BranchName) -> Result<()> {
+        match Self::read_stored(store, branch).await? {
+            Some(marker) if marker.is_cancelled(store).await? => {
+                store.delete_document(&DocumentKey::DeletionMarker(branch.clone())).await
+            }
+            _ => Ok(()),
         }
-        store.create_document(&key, self.encode()).await
     }
 
     /// Cancels and removes the marker. The caller must have made sure that expiry has deleted none of the branch's data, and is not about

@@ -28,7 +28,12 @@ pub async fn undelete_branch(store: &Store, branch: &BranchName, dry_run: bool) 
     // The inputs of a thinned segment don't count, because a sweep may be about to delete them.
     let store = &store.without_fallback();
     let view = BranchView::open(store, branch).await?;
-    let Some(marker) = DeletionMarker::read(store, branch).await? else { return Ok(false) };
+    let Some(marker) = DeletionMarker::read(store, branch).await? else {
+        if !dry_run {
+            DeletionMarker::remove_if_cancelled(store, branch).await?;
+        }
+        return Ok(false);
+    };
     // Also checked before the hold, which would delay the branch's expiry even if the command is rejected.
     Box::pin(check(&view, &marker)).await?;
     if dry_run {

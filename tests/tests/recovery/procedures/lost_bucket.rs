@@ -164,7 +164,8 @@ fn marker_that_returns_does_not_delete_an_undeleted_branch() -> Result<()> {
         Ok(list["deleted"][0]["branch"] == "year-end")
     };
     ensure!(!deleted()?);
-    machine.run("duramen-restore branch delete year-end")?;
+    machine.run("duramen-restore branch undelete year-end; test ! -e archive/year-end/deleted.json")?;
+    machine.run("cp -a replica/year-end archive; duramen-restore branch delete year-end")?;
     ensure!(deleted()?, "a new deletion counts");
     Ok(())
 }
