@@ -61,8 +61,8 @@ impl fmt::Debug for Listing {
 
 /// Returns the segment that starts at `end`, the end of a shard's history, if the next manifest `next` does not exist.
 ///
-/// If a closed timestamp also refers to entries after `end`, such a segment shows that the manifest was lost. A node that cannot upload
-/// also writes closed timestamps ahead of the archived history, but it leaves no segment.
+/// If a closed timestamp also refers to entries after `end`, such a segment shows that the manifest was lost. Before release 0.3.0, a
+/// node that cannot upload may also write closed timestamps ahead of the archived history, but it leaves no segment.
 pub async fn uncommitted(store: &Store, next: &ObjectKey, end: Index) -> Result<Option<ObjectKey>> {
     let ObjectKey::Manifest { branch, shard, .. } = next else { return Ok(None) };
     let folder = ShardFolder::Segments.prefix(branch, *shard);

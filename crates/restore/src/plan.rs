@@ -19,7 +19,7 @@ use crate::expiry::ExpiryRecords;
 use crate::point::NextEntry;
 use crate::{Error, Position, Result, Target, clock_jump, expiry, point};
 
-pub(crate) use fallback::{check_readable_to_end, with_fallback};
+pub(crate) use fallback::{check_readable_to_end, is_claimed_manifest_lost, with_fallback};
 
 /// The outcome that the error of a failed plan states.
 const NOTHING_DONE: &str = "Nothing was restored";
@@ -227,12 +227,12 @@ async fn resolve<'a>(
         Target::Time(time) => *time,
         Target::Name(name) => restore_point(view, name).await?,
         Target::Latest => {
-            check_readable_to_end(view, closed).await?;
+            Box::pin(fallback::check_complete(view, closed)).await?;
             Box::pin(fallback::check_recovery_point(view, closed)).await?;
             closed.latest()
         }
         Target::LatestPerShard => {
-            check_readable_to_end(view, closed).await?;
+            Box::pin(fallback::check_complete(view, closed)).await?;
             return Ok(ResolvedTarget::Ends);
         }
         Target::Position(position) => {

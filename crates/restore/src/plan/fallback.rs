@@ -8,7 +8,7 @@ use duramen_archive::{
     BranchView, ClosedTimes, Floor, ObjectKey, Present, SegmentError, ViewRow, uncommitted,
 };
 use duramen_text::when;
-use duramen_types::{HybridTime, ShardId};
+use duramen_types::{FeatureLevel, HybridTime, ShardId};
 
 use super::plan_without_fallback;
 use crate::expiry::ExpiryRecords;
@@ -35,6 +35,38 @@ pub(crate) async fn check_readable_to_end(view: &BranchView, closed: &ClosedTime
         }
     }
     Ok(())
+}
+
+/// Like [`check_readable_to_end`], and also fails if only a closed timestamp shows that a shard's last manifests are lost. A target that
+/// means the newest state would silently lack their records.
+pub(super) async fn check_complete(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
+    check_readable_to_end(view, closed).await?;
+    for (&shard, later) in &closed.beyond {
+        let branch = view.branch().name.clone();
+        let next = ObjectKey::Manifest { branch, shard, number: view.log(shard).await?.next_number() };
+        if is_claimed_manifest_lost(view, shard, &next).await? {
+            let key = next.to_string().into();
+            let later = later.to_string().into();
+            let url = Arc::clone(view.store().url());
+            return Err(duramen_archive::Error::MissingManifest { key, later, url }.into());
+        }
+    }
+    Ok(())
+}
+
+/// Whether `next`, the manifest after a shard's known end, is lost, given a closed timestamp that refers to later entries.
+///
+/// From release 0.3.0, and so at feature level 2, a node writes a closed timestamp only after the manifests that it refers to.
+pub(crate) async fn is_claimed_manifest_lost(
+    view: &BranchView,
+    shard: ShardId,
+    next: &ObjectKey,
+) -> Result<bool> {
+    if view.highest_level(shard).await? == FeatureLevel::BASE {
+        return Ok(false);
+    }
+    // It may have been committed since the view was read.
+    Ok(view.store().size(next).await.is_err_and(|error| error.is_missing()))
 }
 
 /// Fails if the recovery point is earlier than a sweep has found it. The older closed timestamps are gone, so it may be much earlier.

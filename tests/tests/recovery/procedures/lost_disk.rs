@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::lost_bucket::{COPY_BACK, REPLICATE};
-use super::{Machine, ON_REQUEST, READ, blocks, commands, inline};
+use super::{LOSE_LAST_MANIFEST, LOSE_LAST_SEGMENT, Machine, ON_REQUEST, READ, blocks, commands, inline};
 
 const PAGE: &str = "disaster-recovery.md";
 const LOSE_DISK: &str = "systemctl stop duramen; rm -r /var/lib/duramen";
@@ -41,8 +41,11 @@ fn rebuild_stops_if_the_archive_lacks_records() -> Result<()> {
     machine.append()?;
     machine.append()?;
     machine.run(&format!("{LOSE_DISK}; cp -a archive complete"))?;
-    for folder in ["segments", "manifest"] {
-        machine.run(&format!("rm \"$(ls archive/main/shard-0001/{folder}/* | tail -n 1)\""))?;
+    // Without both objects, only the closed timestamp shows the loss.
+    for loss in [LOSE_LAST_SEGMENT, LOSE_LAST_MANIFEST, &format!("{LOSE_LAST_SEGMENT}; {LOSE_LAST_MANIFEST}")]
+    {
+        machine.run(loss)?;
+        machine.fail("duramen-restore verify --dry-run", "verify", 3)?;
         machine.fail(&rebuild()?, "hydrate", 3)?;
         machine.run("cp -a complete/. archive")?;
     }
