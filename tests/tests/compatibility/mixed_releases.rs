@@ -287,7 +287,6 @@ fn single_node_upgrades_and_rolls_back_under_load() -> Result<()> {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a test's own files")]
 fn flush_notices_a_lost_manifest_of_an_old_leader() -> Result<()> {
     let Some(old) = &released_programs()? else { return Ok(()) };
     let new = programs()?;
