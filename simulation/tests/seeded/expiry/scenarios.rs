@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_archive::{BranchView, Depth, History, Hold, ObjectKey, SegmentCache, Store};
+use duramen_archive::{BranchView, Closed, Depth, History, Hold, ObjectKey, SegmentCache, Store};
 use duramen_restore_core::{BranchOptions, Observer, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, StoreFaults, stream_ref};
 use duramen_tiering::expiry::{Error, Options, Reason, Report};
@@ -149,6 +149,7 @@ pub async fn keys(store: &Store, part: &str) -> Result<Vec<ObjectKey>> {
 /// Shard 1 is stuck for 31 days while the others continue. Its uploads are deleted afterwards, as if the store had rejected them.
 async fn stuck_shard(deployment: &mut Deployment<'_>) -> Result<()> {
     let archived = keys(&deployment.store, "shard-0001").await?;
+    let closed_before = keys(&deployment.store, "main/closed/").await?.len();
     for _ in 0..31 {
         deployment.run_main_node().await?;
         sleep(DAY).await;
@@ -156,6 +157,7 @@ async fn stuck_shard(deployment: &mut Deployment<'_>) -> Result<()> {
     for key in keys(&deployment.store, "shard-0001").await?.iter().filter(|key| !archived.contains(key)) {
         deployment.store.delete(key).await?;
     }
+    freeze_closed_timestamp(&deployment.store, ShardId::new(1), closed_before).await?;
     let latest = duramen_restore_core::list(&deployment.store).await?.branches[0].latest;
     deployment.branched(&main(), latest, &main());
     for _ in 0..9 {
@@ -177,6 +179,22 @@ async fn stuck_shard(deployment: &mut Deployment<'_>) -> Result<()> {
     deployment.branched(&main(), latest, &name);
     // The node of `main` is lost.
     deployment.model.lock().lines.remove(&main());
+    Ok(())
+}
+
+/// Makes the closed-timestamp objects after the first `count` repeat a shard's old timestamp, as a node does if it can't upload that shard.
+async fn freeze_closed_timestamp(store: &Store, shard: ShardId, count: usize) -> Result<()> {
+    let all = keys(store, "main/closed/").await?;
+    let (earlier, later) = all.split_at(count);
+    let mut last = Closed::read(store, &main(), earlier.last().context("nothing is closed")?).await?;
+    let frozen = *last.shards.iter().find(|item| item.shard == shard).context("the shard is not closed")?;
+    for key in later {
+        let Closed { node, mut shards, .. } = Closed::read(store, &main(), key).await?;
+        shards.iter_mut().filter(|item| item.shard == shard).for_each(|item| *item = frozen);
+        store.delete(key).await?;
+        last = Closed::new(node, shards, Some(last.time));
+        last.write(store, &main()).await?;
+    }
     Ok(())
 }
 
