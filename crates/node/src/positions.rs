@@ -1,9 +1,9 @@
 //! Checks whether a consumer's position is still valid (ADR 37). A restore or a new stream of the same name may have reused its offsets.
 
 use duramen_api::{Code, Error, Result, StreamRef};
-use duramen_state::{Change, ShardState};
+use duramen_state::ShardState;
 use duramen_types::kafka::HistoryId;
-use duramen_types::{FeatureLevel, HybridTime, Offset, RestoreSpec, StreamId};
+use duramen_types::{FeatureLevel, HybridTime, Offset, StreamId};
 
 /// Marks the epoch of a past read that has hidden undecided transactions. No leader epoch has this bit.
 const HIDES_UNDECIDED: u64 = 1 << 31;
@@ -131,7 +131,7 @@ pub(crate) fn undecided_epoch(time: HybridTime) -> u64 {
     (high << 32) | HIDES_UNDECIDED | low
 }
 
-/// It has 31 bits, so that clients can store an epoch as a signed number.
+/// A hash of the history with 31 bits, so that clients can store an epoch as a signed number.
 fn fingerprint(history: HistoryId) -> u64 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(history.cluster.as_bytes());
@@ -147,7 +147,7 @@ pub(crate) fn check(
     current: StreamId,
     position: Offset,
 ) -> Result<()> {
-    if previous == current || position == Offset::ZERO || is_valid(state, previous, current, position) {
+    if position == Offset::ZERO || state.lineage().keeps_position(previous, current, position) {
         return Ok(());
     }
     Err(reused(name, "was replaced by a restore or created again"))
@@ -158,41 +158,4 @@ fn reused(name: &StreamRef, cause: &str) -> Error {
         "stream {name} {cause}, so records may have been discarded, or offsets reused; read again from a cursor"
     );
     Error::new(Code::UnknownStream, message)
-}
-
-/// Each restore since `previous` must have kept the records before `position`, and the cursors.
-fn is_valid(state: &ShardState, previous: StreamId, current: StreamId, position: Offset) -> bool {
-    let keeps = |spec: &&RestoreSpec| {
-        position <= spec.extension.first_undecided.unwrap_or(spec.end) && !spec.extension.restores_cursors
-    };
-    restores_between(state, previous, current).is_some_and(|restores| restores.iter().all(keeps))
-}
-
-/// The offset up to which both streams have the same records, or `None` if they are not known to be related.
-pub(crate) fn shared_end(state: &ShardState, previous: StreamId, current: StreamId) -> Option<Offset> {
-    if previous == current {
-        return Some(Offset::MAX);
-    }
-    restores_between(state, previous, current)?.iter().map(|spec| spec.end).min()
-}
-
-/// Follows the restores that led to `current` backwards.
-fn restores_between(state: &ShardState, previous: StreamId, current: StreamId) -> Option<Vec<&RestoreSpec>> {
-    let mut restores = Vec::new();
-    let mut ancestor = current;
-    for event in state.journal().events() {
-        let spec = match &event.change {
-            Change::Restored(job) if event.stream == ancestor && job.spec.source_name == job.spec.name => {
-                &job.spec
-            }
-            _ => continue,
-        };
-        restores.push(spec);
-        ancestor = spec.live.filter(|_| spec.continues_live).unwrap_or(spec.source);
-        if previous == ancestor || previous == spec.source {
-            return Some(restores);
-        }
-    }
-    // The stream was created again or copied, or the journal has evicted the restore.
-    None
 }

@@ -99,6 +99,9 @@ impl ShardState {
                 Ok(ControlResult::Done)
             }
             ControlOp::SetLevel(level) => {
+                if self.level < FeatureLevel::LINEAGE && *level >= FeatureLevel::LINEAGE {
+                    self.import_origins();
+                }
                 self.level = self.level.max(*level);
                 if self.level >= FeatureLevel::STREAM_RESTORE {
                     self.journal.opened.get_or_insert(time);
@@ -248,7 +251,7 @@ impl ShardState {
         Ok(ControlResult::Done)
     }
 
-    /// The last deleted stream of this name, while the state remembers its epochs, predecessors and rescues. From feature level 3 on, it
+    /// The last deleted stream of this name, while the state remembers its epochs, lineage and rescues. From feature level 3 on, it
     /// does so until the journal evicts the deletion.
     pub(crate) fn deleted_namesake(&self, tenant: &TenantName, name: &StreamName) -> Option<StreamId> {
         if self.level < FeatureLevel::TOPIC_RECOVERY {
@@ -263,11 +266,13 @@ impl ShardState {
         if self.restores.successor(id).is_none() {
             for origin in self.restores.forget_predecessors(id).into_iter().chain([id]) {
                 self.forget_rescues(origin);
+                self.origins.forget(origin);
             }
         }
     }
 
-    /// Call it with the result of every [`Journal::record`](crate::Journal::record).
+    /// Forgets a deleted stream once the journal has evicted its deletion. Call it with the result of every
+    /// [`Journal::record`](crate::Journal::record).
     pub(crate) fn note_evicted(&mut self, event: Option<Event>) {
         if let Some(Event { change: Change::Deleted, stream, .. }) = event {
             self.forget_deleted(stream);

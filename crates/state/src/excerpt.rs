@@ -15,7 +15,7 @@ use crate::{Journal, OpenTransaction, ShardState, Stream};
 pub enum Selection {
     /// No stream or event.
     Header,
-    /// One name's stream, images, restore, events and tombstone. It lacks the earlier terms and the provisional windows.
+    /// One name's stream, images, lineage, restore, events and tombstone. It lacks the earlier terms and the provisional windows.
     Stream(TenantName, StreamName),
     /// Everything about the names that equal this one before their first `~`: a topic's partitions and their rescued streams.
     Topic(TenantName, StreamName),
@@ -185,6 +185,8 @@ impl ShardState {
         ids.extend(excerpt.journal.events().map(|event| event.stream));
         let successors = self.restores.successors.iter().filter(|(_, successor)| ids.contains(successor));
         excerpt.restores.successors.extend(successors);
+        let predecessors = excerpt.restores.successors.keys();
+        excerpt.origins = self.origins.excerpt(&ids.iter().chain(predecessors).copied().collect());
         excerpt.kafka = self.kafka.excerpt(selection, &ids);
         // A job waits for the open transactions of its source.
         ids.extend(excerpt.restores.jobs.values().map(|job| job.spec.source));

@@ -17,6 +17,7 @@ mod journal;
 mod kafka;
 mod layout;
 mod limits;
+mod lineage;
 mod mirror;
 mod needed_offsets;
 mod outcome;
@@ -47,6 +48,8 @@ pub use limits::{
     MAX_STREAMS_PER_SHARD, MAX_TENANTS, MAX_TRANSACTIONAL_IDS_PER_SHARD, PRODUCER_EXPIRY,
     PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
 };
+#[doc(hidden)]
+pub use lineage::{Lineage, Origin, Swap};
 pub use mirror::{MirroredPartition, Mirrors};
 pub use needed_offsets::NeededOffsets;
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};

@@ -19,7 +19,8 @@ use duramen_types::{
 
 use crate::catalog::check_limit;
 use crate::{
-    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Rejection, ShardState, Stream, compaction,
+    Change, ControlResult, Cursor, MAX_STREAMS_PER_SHARD, Origin, Rejection, ShardState, Stream, Swap,
+    compaction,
 };
 
 /// A restore job.
@@ -346,7 +347,12 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     stream.trimmed = stream.trimmed.max(first);
     let cursors = std::mem::take(&mut job.cursors).into_iter();
     stream.cursors = cursors.map(|(name, offset)| (name, Cursor { offset, committed: time })).collect();
+    let stores_lineage = state.level >= FeatureLevel::LINEAGE;
     if let Some(deleted) = undeleted_by(state, &job.spec) {
+        if stores_lineage {
+            // The shard may have forgotten that stream, and a predecessor without an origin would count as created.
+            state.keep_origin(deleted);
+        }
         state.restores.note_replaced(deleted, copy);
     }
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
@@ -393,6 +399,9 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         state.compaction.copied_gaps.insert(copy, job.spec.extension.gaps_end);
     }
     job.spec.bytes = stream.appended_bytes;
+    if stores_lineage {
+        state.origins.insert(copy, Origin::Restored(Swap::new(&job, time, stream.next)));
+    }
     let evicted = state.journal.record(state.level, time, copy, &stream, Change::Restored(Box::new(job)));
     state.note_evicted(evicted);
     state.insert_stream(copy, stream);

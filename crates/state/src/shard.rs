@@ -11,6 +11,7 @@ use duramen_types::{
 
 use crate::journal::Change;
 use crate::kafka::{MAX_SOURCE_EPOCH, epoch_at};
+use crate::lineage::Origins;
 use crate::record_ages::RecordAges;
 use crate::transactions::CommitHistory;
 use crate::{
@@ -37,6 +38,7 @@ pub struct ShardState {
     pub(crate) restore_points: BTreeMap<RestorePointName, HybridTime>,
     pub(crate) windows: BTreeMap<Term, Window>,
     pub(crate) restores: Restores,
+    pub(crate) origins: Origins,
     pub(crate) references: References,
     pub(crate) record_ages: RecordAges,
     pub(crate) journal: Journal,
@@ -67,6 +69,7 @@ impl ShardState {
             restore_points: BTreeMap::new(),
             windows: BTreeMap::new(),
             restores: Restores::default(),
+            origins: Origins::default(),
             references: References::default(),
             record_ages: RecordAges::default(),
             journal: Journal::default(),

@@ -5,6 +5,7 @@ mod excerpts;
 mod history;
 mod journal;
 mod kafka;
+mod lineage;
 mod mirrors;
 mod model;
 mod properties;

@@ -44,6 +44,9 @@ impl FeatureLevel {
     /// The level from which a coordinator remembers what each transactional id has changed.
     #[doc(hidden)]
     pub const COMMIT_HISTORY: Self = Self(4);
+    /// The level from which a shard stores the origin of each restored stream.
+    #[doc(hidden)]
+    pub const LINEAGE: Self = Self(4);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(4);
 

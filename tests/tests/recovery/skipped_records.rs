@@ -67,6 +67,26 @@ fn resume(node: &NodeProcess, origin: &[String; 2], offset: u64) -> Result<[u16;
 }
 
 #[test]
+fn position_survives_an_untrim_and_a_busy_neighbour() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let node = start(scratch.path(), "data")?;
+    append(&node, "orders", 10)?;
+    let before = origin(&node)?;
+    for line in [
+        "stream trim orders 5",
+        "stream restore orders --untrim",
+        "tenant create other",
+        // Its events fill the shard's journal.
+        "--tenant other stream create wide --partitions 1024",
+        "--tenant other stream delete wide",
+    ] {
+        ctl(&node, line)?;
+    }
+    assert_eq!(resume(&node, &before, 8)?, [200; 2]);
+    Ok(())
+}
+
+#[test]
 fn position_in_a_deleted_stream_is_rejected_by_its_namesake() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let node = start(scratch.path(), "data")?;

@@ -4,7 +4,6 @@
 //! the coordinator drops the group's members. They then join again, and continue at the committed offsets (ADR 37).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::successors;
 use std::time::Duration;
 
 use duramen_api::StreamRef;
@@ -138,12 +137,12 @@ impl StreamQuery for EndedPositions {
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
         let journal = state.journal();
-        let current = state.stream_id(&stream.tenant, &stream.name).and_then(|id| state.stream(id));
-        // Without the events, a younger stream may have replaced the one that the members know.
-        if journal.evicted() >= Some(self.since)
-            && current.is_some_and(|current| current.created >= self.since)
-        {
-            return true;
+        if let Some((id, current)) = state.find(&stream.tenant, &stream.name) {
+            // Without the events, a younger stream may have replaced the one that the members know.
+            let may_be_new = journal.evicted() >= Some(self.since) && current.created >= self.since;
+            if may_be_new || state.lineage().last_reuse_of_offsets(id) >= Some(self.since) {
+                return true;
+            }
         }
         let mut later = journal.events().take_while(|event| event.time >= self.since);
         later.any(|event| event.name == stream.name && event.tenant == stream.tenant && ends_positions(event))
@@ -161,7 +160,7 @@ impl StreamQuery for Follow {
         let current = state.stream_id(&stream.tenant, &stream.name).or(previous);
         let is_replaced = current
             .zip(previous)
-            .is_some_and(|(current, previous)| !keeps_positions_of(state, current, previous));
+            .is_some_and(|(current, previous)| !state.lineage().keeps_all_positions(previous, current));
         // A member may be waiting for an added partition, and would start at its tail.
         let later = state.journal().events().take_while(|event| event.time > self.0.time);
         let has_grown = later.filter_map(Event::cancelled_keep_new).any(|job| job.spec.live == current);
@@ -171,14 +170,6 @@ impl StreamQuery for Follow {
 
 fn ends_positions(event: &Event) -> bool {
     matches!(event.change, Change::Deleted) || event.restored().is_some_and(|job| !job.spec.keeps_positions())
-}
-
-/// Whether `current` is `previous`, or has come from it through untrims and reverts alone.
-fn keeps_positions_of(state: &ShardState, current: StreamId, previous: StreamId) -> bool {
-    let replaced = |stream: &StreamId| {
-        state.journal().restore_of(*stream).filter(|job| job.spec.keeps_positions())?.spec.live
-    };
-    successors(Some(current), replaced).any(|stream| stream == previous)
 }
 
 /// Makes a client wait for the restore of one of its topics, unless the restore can handle its group.

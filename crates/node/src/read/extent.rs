@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::{NotProposed, Shard};
-use duramen_state::{Change, Layout, ShardState};
+use duramen_state::{Layout, ShardState};
 use duramen_types::{Offset, StreamId};
 use tokio::sync::Notify;
 
@@ -98,21 +98,10 @@ impl Extent {
     /// resumed read then checks its own position.
     fn gone(&self, state: &ShardState) -> Error {
         if let Some(successor) = state.restores().successor(self.stream) {
-            let kept_end = state.journal().events().find_map(|event| match &event.change {
-                Change::Restored(job) if job.spec.live == Some(self.stream) && job.spec.keeps_positions() => {
-                    Some(job.spec.extension.first_undecided.unwrap_or(job.spec.end))
-                }
-                _ => None,
-            });
-            return positions::check(
-                state,
-                &self.name,
-                self.stream,
-                successor,
-                kept_end.unwrap_or(Offset::MAX),
-            )
-            .err()
-            .unwrap_or_else(|| restoring(&self.name));
+            let kept_end = state.lineage().kept_end(self.stream, successor).unwrap_or(Offset::MAX);
+            return positions::check(state, &self.name, self.stream, successor, kept_end)
+                .err()
+                .unwrap_or_else(|| restoring(&self.name));
         }
         Error::new(
             Code::UnknownStream,

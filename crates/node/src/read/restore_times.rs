@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_api::{Code, Result, StreamRef};
-use duramen_state::{Change, ShardState};
+use duramen_state::{Origin, ShardState};
 use duramen_types::{HybridTime, ShardId, StreamId};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -22,39 +22,21 @@ pub(crate) struct RestoreTimes(Mutex<BTreeMap<(ShardId, StreamId), HybridTime>>)
 
 /// What one state says about the end of a stream's restore.
 pub(crate) enum RestoreTime {
-    /// It is zero if no restore has made the stream.
+    /// The time is zero if no restore has made the stream.
     Known(HybridTime),
-    /// The journal has evicted the events up to this time.
+    /// The stream's origin is unknown, and is not after this time.
     AtMost(HybridTime),
 }
 
 impl RestoreTime {
     pub(crate) fn of(state: &ShardState, stream: StreamId, created: HybridTime) -> Self {
-        // A revert keeps the log times of its source, unless a trim was undone.
-        let mut source = stream;
-        for event in state.journal().events() {
-            match &event.change {
-                _ if event.stream != source => {}
-                Change::Restored(job) if job.spec.extension.revert.is_some() => {
-                    let first = job.spec.extension.pieces.first().filter(|piece| !piece.is_gap());
-                    match first.and_then(|piece| piece.time) {
-                        Some(time) if time > job.spec.as_of => return Self::Known(time),
-                        _ => source = job.spec.source,
-                    }
-                }
-                Change::Restored(_) => return Self::Known(event.time),
-                Change::Created(_) => return Self::Known(HybridTime::ZERO),
-                _ => {}
-            }
-        }
-        if source != stream {
-            return Self::Known(state.journal().evicted().unwrap_or_default());
-        }
+        let Origin::Unknown(bound) = state.lineage().origin(stream) else {
+            return Self::Known(state.lineage().restored_until(stream));
+        };
         // A restored stream always has a topic, which keeps the creation time of the original.
         let is_original = state.stream(stream).is_some()
             && state.kafka().topics.get(stream).is_none_or(|topic| topic.id.0 == created);
-        let evicted = state.journal().evicted().filter(|evicted| *evicted >= created && !is_original);
-        evicted.map_or(Self::Known(HybridTime::ZERO), Self::AtMost)
+        if is_original || bound < created { Self::Known(HybridTime::ZERO) } else { Self::AtMost(bound) }
     }
 }
 

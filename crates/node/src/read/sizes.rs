@@ -32,7 +32,7 @@ pub(crate) fn bytes_before(shard: &Shard, id: StreamId, rest: Range<Offset>, app
     // A restored stream has no bytes before its first restored batch.
     let origin = match layout.pieces().first() {
         Some(piece) => piece.start,
-        None => shard.local_state().journal().restore_of(id).map_or(Offset::ZERO, |job| job.spec.base),
+        None => shard.local_state().lineage().swap(id).map_or(Offset::ZERO, |swap| swap.base),
     };
     if rest.start <= origin {
         return 0;

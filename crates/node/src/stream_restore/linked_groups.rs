@@ -15,7 +15,6 @@ use super::StreamRestores;
 use super::links::inputs_of;
 use crate::cluster::StateRef;
 use crate::kafka::transactions::listing;
-use crate::positions::shared_end;
 use crate::topics::settings;
 
 const OFFSETS_PER_ENTRY: usize = 100;
@@ -121,7 +120,7 @@ impl LinkedGroups<'_> {
             let Some((id, _)) = present.find(&stream.tenant, &stream.name) else {
                 return Err(lost_input(stream, group, "was deleted; undelete it first"));
             };
-            if shared_end(present, former, id) < offset.max(Some(stream.trimmed)) {
+            if present.lineage().shared_end(former, id) < offset.max(Some(stream.trimmed)) {
                 return Err(lost_input(
                     stream,
                     group,
@@ -280,8 +279,8 @@ fn last_pass(state: &ShardState, id: StreamId, stream: &Stream) -> HybridTime {
         return image.mark().finished;
     }
     // An untrim may take an image that is newer than its time.
-    let restore = state.journal().restore_of(id).filter(|job| job.spec.mode != RestoreMode::Untrim);
-    restore.map_or(stream.created, |job| job.spec.as_of)
+    let restore = state.lineage().swap(id).filter(|swap| swap.mode != RestoreMode::Untrim);
+    restore.map_or(stream.created, |swap| swap.as_of)
 }
 
 fn lost_input(stream: &Stream, group: &CursorName, problem: &str) -> Error {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use duramen_replication::shard::Shard;
-use duramen_state::{EpochHistory, Layout};
+use duramen_state::{EpochHistory, Layout, Origin};
 use duramen_types::{Offset, StreamId};
 
 use super::{ErrorCode, KafkaResult};
@@ -80,13 +80,12 @@ impl Located {
         if end >= self.first {
             return (known, end);
         }
-        let state = self.state.get();
-        // The stream may come from a restore that the journal has evicted.
-        if state.journal().has_evicted_origin(self.id) {
-            return (known, self.first);
-        }
-        let restore = state.journal().restore_of(self.id).filter(|job| !job.spec.keeps_positions());
-        (known, restore.map_or(end, |job| end.max(job.spec.first)))
+        let first_restored = match self.state.get().lineage().origin(self.id) {
+            Origin::Restored(swap) if !swap.keeps_positions() => swap.first,
+            Origin::Restored(_) | Origin::Created => Offset::ZERO,
+            Origin::Unknown(_) => self.first,
+        };
+        (known, end.max(first_restored))
     }
 
     /// Fails if the shard has left this node during the request, so that its replica may lack the records.

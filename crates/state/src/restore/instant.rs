@@ -63,15 +63,8 @@ fn new_log_time(state: &ShardState, spec: &RestoreSpec, now: HybridTime) -> Opti
     let layout = state.layout(live);
     let pieces = layout.pieces().iter().copied().chain([layout.own_piece()]);
     let kept = pieces.filter(|piece| !piece.is_gap() && piece.start < spec.end);
-    let times = kept.filter_map(|piece| piece.time.or_else(|| copy_time(state, piece.stream)));
+    let times = kept.filter_map(|piece| piece.time.or_else(|| state.lineage().copy_time(piece.stream)));
     times.max().filter(|time| *time > spec.as_of)
-}
-
-/// When a restore finished copying records into the stream, if the journal has that event.
-fn copy_time(state: &ShardState, stream: StreamId) -> Option<HybridTime> {
-    let mut events = state.journal.events().filter(|event| event.stream == stream);
-    let copy = events.find(|event| event.restored().is_some_and(|job| !job.spec.extension.is_instant))?;
-    Some(copy.time)
 }
 
 /// Fails unless the pieces cover every restored offset in order, with batches that precede the entry at `index`.

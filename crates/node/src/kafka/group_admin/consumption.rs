@@ -6,12 +6,11 @@
 use std::ops::Range;
 
 use duramen_api::{Result, StreamRef};
-use duramen_state::ShardState;
+use duramen_state::{Origin, ShardState, Swap};
 use duramen_types::kafka::GroupId;
 use duramen_types::{HybridTime, Offset, RestoreMode, StreamId, StreamName};
 
 use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
-use crate::positions::shared_end;
 use crate::read::RestoreTime;
 use crate::topics::lookup::Directory;
 use crate::topics::past::{PastViews, View};
@@ -64,7 +63,7 @@ impl<'a> Consumption<'a> {
         Ok(Self { directory, topic: topic.name.clone(), versions: None })
     }
 
-    /// It is `None` if the count is unknown, which includes a group that has committed nothing.
+    /// The number of records that the group has consumed, or `None` if that is unknown, which includes a group that has committed nothing.
     pub(super) fn of(&self, group: &GroupId) -> Result<Option<u64>> {
         let mut count = None;
         let mut newer = Vec::new();
@@ -117,8 +116,10 @@ fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<
             None => Range::default(),
         };
         let shared = |(view, newer): &(View, Vec<Position>)| {
-            view.read_replica(&found.shard, |state| shared_end(state, found.id, newer.get(index)?.found.id))
-                .unwrap_or_default()
+            view.read_replica(&found.shard, |state| {
+                state.lineage().shared_end(found.id, newer.get(index)?.found.id)
+            })
+            .unwrap_or_default()
         };
         Some(Appended { start: moved.end, shared_ends: versions.iter().map(shared).collect(), moved })
     };
@@ -127,11 +128,11 @@ fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<
 
 /// The offsets between the records that a restore has put back into a stream and its first append.
 fn end_of_copy(state: &ShardState, stream: StreamId) -> Option<Range<Offset>> {
-    let mut events = state.journal().events().filter(|event| event.stream == stream);
-    match events.find_map(|event| Some((&event.restored()?.spec, event.tail))) {
-        Some((spec, tail)) if spec.mode == RestoreMode::Copy => Some(spec.first..tail),
-        Some((spec, tail)) if spec.extension.revert.is_some() => Some(tail..tail),
-        Some((spec, tail)) => Some(spec.end..tail),
-        None => (state.journal().evicted() < Some(state.stream(stream)?.created)).then(Range::default),
+    match state.lineage().origin(stream) {
+        Origin::Restored(Swap { mode: RestoreMode::Copy, first, tail, .. }) => Some(first..tail),
+        Origin::Restored(Swap { mode: RestoreMode::Revert, tail, .. }) => Some(tail..tail),
+        Origin::Restored(Swap { end, tail, .. }) => Some(end..tail),
+        Origin::Created if state.stream(stream).is_some() => Some(Range::default()),
+        Origin::Created | Origin::Unknown(_) => None,
     }
 }

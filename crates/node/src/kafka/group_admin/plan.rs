@@ -13,7 +13,6 @@ use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
 use super::{CheckTopics, GroupReset, OffsetChange, ResetRequest, ResetTarget, unknown_group};
 use crate::errors::{mirrored, restoring};
 use crate::kafka::offsets::{ResetOffset, topic_of};
-use crate::positions::shared_end;
 use crate::read::Reads;
 use crate::topics::lookup::Directory;
 use crate::topics::past::{PastViews, View};
@@ -41,7 +40,7 @@ impl Choice {
         CommittedOffset { offset, metadata }: CommittedOffset,
     ) -> Self {
         let first = now.found.first;
-        let shared = shared_end(&now.found.state.get(), then.found.id, now.found.id);
+        let shared = now.found.state.get().lineage().shared_end(then.found.id, now.found.id);
         let (offset, warning) = match shared {
             None => (
                 first,

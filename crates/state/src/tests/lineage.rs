@@ -1,0 +1,116 @@
+use duramen_golden::{Golden, golden};
+use duramen_types::{FeatureLevel, RestoreMode, RestoreOp, RestoreSpec};
+
+use super::restores::spec;
+use super::*;
+use crate::{MAX_JOURNAL_EVENTS, Origin, Selection};
+
+const GOLDEN: Golden = golden!();
+
+fn raise(driver: &mut Driver, level: u16) {
+    driver.control(ControlOp::SetLevel(FeatureLevel::new(level))).unwrap();
+}
+
+/// A shard at this level, and its stream `s` with ten records.
+fn with_stream(level: u16) -> (Driver, StreamId) {
+    let mut driver = Driver::new();
+    raise(&mut driver, level);
+    let stream = driver.create("s");
+    driver.append(header(stream, 10));
+    (driver, stream)
+}
+
+/// Restores `source` up to `end`, and replaces it if it exists.
+fn restore(driver: &mut Driver, mode: RestoreMode, source: StreamId, end: u32) -> StreamId {
+    let live = driver.state.stream(source).map(|_| source);
+    let (base, first) = (Offset::ZERO, Offset::ZERO);
+    let spec = RestoreSpec { source, base, first, end: Offset::new(end.into()), ..spec(mode, live) };
+    let copy = StreamId::new(driver.state.end().get());
+    let begin = RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() };
+    driver.control(ControlOp::Restore(begin)).unwrap();
+    driver.append(header(copy, end));
+    driver.control(ControlOp::Restore(RestoreOp::Finish(copy))).unwrap();
+    copy
+}
+
+fn evict_all_events(driver: &mut Driver) {
+    for _ in 0..MAX_JOURNAL_EVENTS / 2 {
+        let stream = driver.create("neighbour");
+        driver.control(ControlOp::DeleteStream { stream }).unwrap();
+    }
+}
+
+/// The state as a restart and as another node get it.
+fn copies(driver: &Driver) -> [ShardState; 2] {
+    let excerpt = driver.state.excerpt(&Selection::Stream(tenant("default"), stream_name("s")));
+    [&driver.state, &excerpt].map(|state| ShardState::decode(&state.encode()).unwrap())
+}
+
+#[test]
+fn position_outlives_the_journal_from_level_4() {
+    for (restored_at, evicted_at, is_kept) in [(3, 3, false), (3, 4, true), (4, 4, true)] {
+        let (mut driver, created) = with_stream(restored_at);
+        let untrimmed = restore(&mut driver, RestoreMode::Untrim, created, 10);
+        let rolled_back = restore(&mut driver, RestoreMode::Replace, untrimmed, 6);
+        raise(&mut driver, evicted_at);
+        evict_all_events(&mut driver);
+        for state in copies(&driver) {
+            let lineage = state.lineage();
+            let kept = [6, 7].map(|at| lineage.keeps_position(created, rolled_back, Offset::new(at)));
+            assert_eq!(kept, [is_kept, false], "levels {restored_at} and {evicted_at}");
+            assert_eq!(lineage.shared_end(created, rolled_back), is_kept.then_some(Offset::new(6)));
+            assert_eq!(lineage.kept_end(created, rolled_back), is_kept.then_some(Offset::new(10)));
+            assert_eq!(lineage.keeps_all_positions(created, untrimmed), is_kept);
+            assert!(!lineage.keeps_all_positions(created, rolled_back));
+            assert_eq!(lineage.last_reuse_of_offsets(rolled_back).is_some(), is_kept);
+            assert_eq!(lineage.origin(created) == Origin::Created, is_kept);
+        }
+    }
+}
+
+#[test]
+fn origin_that_was_evicted_before_level_4_stays_unknown() {
+    let (mut driver, created) = with_stream(3);
+    let untrimmed = restore(&mut driver, RestoreMode::Untrim, created, 10);
+    evict_all_events(&mut driver);
+    let bound = driver.state.journal().evicted().unwrap();
+    raise(&mut driver, 4);
+    let newer = driver.create("newer");
+    evict_all_events(&mut driver);
+    for state in copies(&driver) {
+        assert_eq!(state.lineage().origin(untrimmed), Origin::Unknown(bound));
+        assert_eq!(state.lineage().restored_until(untrimmed), bound);
+    }
+    assert_eq!(driver.state.lineage().origin(newer), Origin::Created);
+}
+
+#[test]
+fn origins_end_with_the_last_successor() {
+    let (mut driver, created) = with_stream(4);
+    let untrimmed = restore(&mut driver, RestoreMode::Untrim, created, 10);
+    driver.control(ControlOp::DeleteStream { stream: untrimmed }).unwrap();
+    let undeleted = restore(&mut driver, RestoreMode::Undelete, untrimmed, 10);
+    evict_all_events(&mut driver);
+    assert!(driver.state.lineage().keeps_position(created, undeleted, Offset::new(10)));
+
+    driver.control(ControlOp::DeleteStream { stream: undeleted }).unwrap();
+    evict_all_events(&mut driver);
+    assert!(driver.state.origins.is_empty());
+
+    let again = restore(&mut driver, RestoreMode::Undelete, undeleted, 10);
+    let lineage = driver.state.lineage();
+    assert!(matches!(lineage.origin(undeleted), Origin::Unknown(_)));
+    let kept = [undeleted, created].map(|previous| lineage.keeps_position(previous, again, Offset::new(10)));
+    assert_eq!(kept, [true, false]);
+}
+
+#[test]
+fn origins_match_their_golden_file() {
+    let (mut driver, created) = with_stream(3);
+    driver.state.journal.events.clear();
+    driver.state.journal.evicted = Some(driver.state.time());
+    raise(&mut driver, 4);
+    restore(&mut driver, RestoreMode::Replace, created, 6);
+    let bytes = GOLDEN.assert_golden("state-origins.bin", &driver.state.encode());
+    assert_eq!(ShardState::decode(&bytes), Ok(driver.state));
+}
