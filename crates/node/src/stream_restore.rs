@@ -1,14 +1,17 @@
-//! Restores streams into the running cluster (ADR 28 and 52).
+//! Restores streams into the running cluster. `docs/internals/stream-restores.md` describes the protocol.
 //!
-//! Any node plans a restore ([`planner`]), finds its records ([`pieces`]) and commits the job. The leader of the target's shard then
-//! schedules it ([`scheduler`]). An instant restore only has to confirm that expiry knows of it ([`horizon`]). Any other one protects its
-//! source from expiry ([`holds`]), and copies the records ([`copier`]). The `Node` methods document the operations.
+//! Any node plans a restore ([`planner`]), finds its records ([`pieces`]) and commits the [`job`]. The leader of the target's shard then
+//! gives the job turns ([`scheduler`]), in which [`protocol`] chooses each step and [`driver`] performs it. An instant restore only has to
+//! confirm that expiry knows of it ([`horizon`]). Any other one protects its source from expiry ([`holds`]), and copies the records
+//! ([`copier`]). The `Node` methods document the operations.
 
 mod copier;
+mod driver;
 mod effects;
 mod groups;
 mod holds;
 mod horizon;
+mod job;
 mod keep_new;
 mod last_states;
 mod lineage;
@@ -20,6 +23,7 @@ mod partitioner;
 mod pieces;
 mod plan;
 mod planner;
+mod protocol;
 mod revert;
 mod rollback;
 mod rollback_plan;
@@ -321,7 +325,7 @@ impl StreamRestores {
         let partitions = Partitions::of(self, &plan.spec);
         let id = self.catalog.change(&target, ControlOp::Restore(plan.into_op())).await?.created_id();
         if let Some(mut partitions) = partitions {
-            // It has the past states already.
+            // This planner has the past states already.
             partitions.planner = planner;
             self.block_partitions(&mut partitions, &target, id).await?;
         }

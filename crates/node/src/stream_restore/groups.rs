@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use duramen_api::{Code, Result, StreamRef};
 use duramen_state::{Selection, ShardState};
 use duramen_types::kafka::{GroupId, KafkaOp};
-use duramen_types::{FeatureLevel, RestoreMode, RestoreSpec, StreamName};
+use duramen_types::{FeatureLevel, RestoreSpec, StreamName};
 
 use super::StreamRestores;
+use super::job::{Kind, Role};
 use crate::query::ShardQuery;
 use crate::query::stream::RunningRestore;
 
 /// Adds the job's topic to every group that had a restored cursor's name at the restored time. The jobs of all partitions must have begun.
 pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
-    let Some(topic) =
-        spec.topic.as_ref().filter(|topic| topic.parent.is_none() && spec.mode != RestoreMode::Copy)
-    else {
+    let Some(topic) = &spec.topic else { return Ok(()) };
+    if Role::of(spec) == Role::Partition || Kind::of(spec) == Kind::Copy {
         return Ok(());
-    };
+    }
     let shards = &restores.local.shards;
     let name = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
     let partitions = restores.states().known_of_topic(&name, topic.jobs).await?;

@@ -14,6 +14,7 @@ use duramen_types::{
 use futures::future::BoxFuture;
 
 use super::effects::{Effects, count_deleted, deletion_after};
+use super::job::Job;
 use super::last_states::{DeletedTopic, LastStates};
 use super::plan::{Plan, Source, compaction_advice};
 use super::{StreamRestores, links, partitioner, revert};
@@ -585,8 +586,7 @@ pub(super) async fn before_swaps(
 ) -> Result<Source> {
     let jobs = source.state.restores();
     let job = jobs.of_name(&topic.tenant, &topic.name).and_then(|copy| jobs.jobs().get(&copy));
-    let Some(job) = job.filter(|job| job.spec.topic.as_ref().is_some_and(|topic| topic.decided.is_some()))
-    else {
+    let Some(job) = job.filter(|job| Job::of(&job.spec).is_decided) else {
         return Ok(source);
     };
     if let Some(decided) = job.spec.extension.decided {

@@ -9,10 +9,12 @@
 use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef};
 use duramen_state::Selection;
 use duramen_types::transaction::{Footprint, Rollback, RollbackRole, Step};
-use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreMode, RestoreSpec, StreamId, StreamName};
+use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreSpec, StreamId, StreamName};
 
+use super::job::Kind;
 use super::linked_groups::LinkedGroups;
 use super::planner::Detail;
+use super::protocol::Participants;
 use super::rollback_plan::member_request;
 use super::topic::{HasForgotten, Partitions, has_cancellation, wait_for_archive};
 use super::{StreamRestores, linked_producers, links};
@@ -40,23 +42,15 @@ impl<'a> RollbackJob<'a> {
         LinkedGroups { restores: self.restores, root: &self.topic, footprint: &rollback.footprint }
     }
 
-    fn other_topics(&self, rollback: &Rollback) -> Vec<StreamRef> {
-        rollback
-            .footprint
-            .topics
-            .iter()
-            .filter(|name| **name != self.spec.name)
-            .map(|name| self.named(name))
-            .collect()
+    /// The topics of a root's members. Any other job has none.
+    fn other_topics(&self) -> Vec<StreamRef> {
+        let names =
+            self.spec.extension.rollback().into_iter().flat_map(|rollback| &rollback.footprint.topics);
+        names.filter(|name| **name != self.spec.name).map(|name| self.named(name)).collect()
     }
 
     fn member_role(&self) -> Option<RollbackRole> {
         Some(RollbackRole::Member { root: self.spec.name.clone(), job: self.id })
-    }
-
-    /// What a root is about to roll back, until it has decided.
-    fn undecided(&self) -> Option<&Rollback> {
-        self.spec.extension.rollback().filter(|_| self.spec.extension.decided.is_none())
     }
 
     async fn running(&self, topic: &StreamRef) -> Result<Option<RunningJob>> {
@@ -80,15 +74,13 @@ impl<'a> RollbackJob<'a> {
 
     /// Blocks an undecided root's groups, and starts the members that it lacks. Only the leader of its shard may call it.
     pub(super) async fn start_members(&self) -> Result<()> {
-        let Some(rollback) = self.undecided() else {
-            return Ok(());
-        };
+        let Some(rollback) = self.spec.extension.rollback() else { return Ok(()) };
         self.groups(rollback).set_blocked(true).await?;
         let mut own = RestoreRequest::new(self.topic.clone());
         own.mode = Some(self.spec.requested_mode());
         own.rate = self.spec.rate.filter(|_| !self.spec.extension.is_instant).map(u64::from);
         own.restore_cursors = self.spec.extension.restores_cursors;
-        for topic in self.other_topics(rollback) {
+        for topic in self.other_topics() {
             if self.member(&topic).await?.is_some() || self.was_cancelled_in(&topic).await? {
                 continue;
             }
@@ -102,14 +94,14 @@ impl<'a> RollbackJob<'a> {
         Ok(())
     }
 
-    /// Whether this is an undecided root, and a recovery has lost its cancellation but not that of a member.
-    pub(super) async fn has_cancelled_member(&self) -> Result<bool> {
-        for topic in self.undecided().map(|rollback| self.other_topics(rollback)).unwrap_or_default() {
+    /// Finds out whether a recovery has lost an undecided root's cancellation, but not that of a member.
+    pub(super) async fn check_members(&self) -> Result<Participants> {
+        for topic in self.other_topics() {
             if self.member(&topic).await?.is_none() && self.was_cancelled_in(&topic).await? {
-                return Ok(true);
+                return Ok(Participants::Cancelled);
             }
         }
-        Ok(false)
+        Ok(Participants::NotCancelled)
     }
 
     async fn was_cancelled_in(&self, topic: &StreamRef) -> Result<bool> {
@@ -123,9 +115,7 @@ impl<'a> RollbackJob<'a> {
 
     /// Whether every partition of every other topic has its job.
     pub(super) async fn have_members_begun(&self) -> Result<bool> {
-        for topic in
-            self.spec.extension.rollback().map(|rollback| self.other_topics(rollback)).unwrap_or_default()
-        {
+        for topic in self.other_topics() {
             let Some(member) = self.member(&topic).await? else { return Ok(false) };
             if let Some(partitions) = Partitions::of(self.restores, &member.job.spec)
                 && !partitions.have_begun(member.copy).await?
@@ -136,52 +126,43 @@ impl<'a> RollbackJob<'a> {
         Ok(true)
     }
 
-    /// Whether the topic may be swapped in, as far as transactions are concerned. Once that holds, it does for good.
-    pub(super) async fn may_decide(&self) -> Result<bool> {
-        let RestoreSpec { mode, topic, extension, .. } = self.spec;
-        let is_undecided_parent =
-            topic.as_ref().is_some_and(|topic| topic.parent.is_none() && topic.decided.is_none());
-        if !is_undecided_parent
-            || matches!(mode, RestoreMode::Untrim | RestoreMode::Copy)
-            || self.restores.local.shards.meta().view.level() < FeatureLevel::TRANSACTIONS
-        {
+    /// Returns whether an undecided job that [decides](super::job::Role::decides) may do so, as far as transactions are concerned. Once
+    /// that holds, it does for good.
+    pub(super) async fn prepare(&self) -> Result<bool> {
+        let kind = Kind::of(self.spec);
+        let has_transactions = self.restores.local.shards.meta().view.level() >= FeatureLevel::TRANSACTIONS;
+        // A `~rescued` stream belongs to no topic, so no transaction writes to it.
+        if !has_transactions || !kind.ends_transactions() || self.spec.topic.is_none() {
             return Ok(true);
-        }
-        if let Some(RollbackRole::Member { root, job }) = &extension.role {
-            return self.has_decided(&self.named(root), *job).await;
         }
         if !self.is_prepared(self.spec).await? {
             return Ok(false);
         }
-        match &extension.role {
+        match &self.spec.extension.role {
             Some(RollbackRole::Root(rollback)) => self.prepare_all(rollback).await,
-            None if *mode == RestoreMode::Replace => {
-                self.check_links(&Footprint::default()).await.map(|()| true)
-            }
+            None if kind.discards_records() => self.check_links(&Footprint::default()).await.map(|()| true),
             _ => Ok(true),
         }
     }
 
-    /// The earliest time that the archive must still retain, if this job is about to decide on instant restores.
+    /// The earliest time that the archive must still retain for the instant restores that this job is about to decide on.
     pub(super) async fn time_to_confirm(&self) -> Result<Option<HybridTime>> {
-        let RestoreSpec { topic, extension, as_of, .. } = self.spec;
-        if topic.as_ref().is_some_and(|topic| topic.parent.is_some() || topic.decided.is_some())
-            || matches!(extension.role, Some(RollbackRole::Member { .. }))
-            || !duramen_failpoint::applies("rule.confirm_horizon")
-        {
+        if !duramen_failpoint::applies("rule.confirm_horizon") {
             return Ok(None);
         }
-        let mut times = Vec::from_iter(extension.is_instant.then_some(*as_of));
-        for topic in extension.rollback().map(|rollback| self.other_topics(rollback)).unwrap_or_default() {
-            let member = self.member(&topic).await?.map(|member| member.job.spec);
-            times.extend(member.filter(|spec| spec.extension.is_instant).map(|spec| spec.as_of));
+        let mut specs = vec![self.spec.clone()];
+        for topic in self.other_topics() {
+            specs.extend(self.member(&topic).await?.map(|member| member.job.spec));
         }
-        Ok(times.into_iter().min())
+        Ok(specs.iter().filter(|spec| spec.extension.is_instant).map(|spec| spec.as_of).min())
     }
 
-    async fn has_decided(&self, root: &StreamRef, job: StreamId) -> Result<bool> {
+    /// Whether the root of this member has decided. If so, this waits until the decision is archived.
+    pub(super) async fn has_root_decided(&self) -> Result<bool> {
+        let Some(RollbackRole::Member { root, job }) = &self.spec.extension.role else { return Ok(false) };
+        let root = &self.named(root);
         let state = self.restores.states().latest_of(root).await?;
-        let running = state.query(root, RunningRestore).filter(|running| running.copy == job);
+        let running = state.query(root, RunningRestore).filter(|running| running.copy == *job);
         let Some(decided) = running.and_then(|running| running.job.spec.extension.decided) else {
             return Ok(false);
         };
@@ -217,7 +198,7 @@ impl<'a> RollbackJob<'a> {
     }
 
     async fn prepare_all(&self, rollback: &Rollback) -> Result<bool> {
-        for topic in self.other_topics(rollback) {
+        for topic in self.other_topics() {
             match self.member(&topic).await? {
                 Some(member) if self.is_prepared(&member.job.spec).await? => {}
                 Some(_) => return Ok(false),
@@ -277,7 +258,7 @@ impl<'a> RollbackJob<'a> {
         };
         let Some(decided) = self.spec.extension.decided else { return Ok(false) };
         self.restores.local.clock.adopt(decided);
-        for topic in self.other_topics(rollback) {
+        for topic in self.other_topics() {
             if self.member(&topic).await?.is_some() {
                 return Ok(false);
             }
@@ -300,7 +281,7 @@ impl<'a> RollbackJob<'a> {
         self.archive_all().await.map(|()| true)
     }
 
-    /// Call it when the job has ended.
+    /// Lets the linked groups join and commit again. Call it when the job has ended.
     pub(super) async fn release_groups(&self) {
         if let Some(rollback) = self.spec.extension.rollback()
             && let Err(error) = self.groups(rollback).set_blocked(false).await

@@ -9,25 +9,17 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
-use duramen_types::transaction::RollbackRole;
-use duramen_types::{ControlOp, RestoreMode, RestoreOp, RestoreSpec, StreamId};
+use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
 
 use super::copier::{Copier, Pace, Turn};
-use super::keep_new::NewRecords;
+use super::driver::{Driver, Progress};
 use super::rollback::RollbackJob;
-use super::topic::{Partitions, Start, is_orphan};
-use super::{StreamRestores, audit_detail, describe_running, groups, horizon};
+use super::{StreamRestores, audit_detail, describe_running};
 use crate::access_control::{Entry, Limit};
 
 /// How often the leadership and the jobs are checked, while the shard has jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a copied partition checks whether its parent still exists, and how often a copied parent checks its partitions.
-const PARTITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// For this long, the leader leaves it to the requesting node to start the partitions of an instant restore. That node has the past states,
-/// and loading them again would block the writers.
-const START_GRACE: Duration = Duration::from_secs(3);
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The range of the delay before a failed job is retried. In between, the delay is the time since its first failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -36,26 +28,12 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 const MAX_ERROR_CHARS: usize = 1000;
 
-/// What this leader remembers about a job between its turns.
-#[derive(Debug)]
-struct JobState {
-    pace: Pace,
-    first_turn: Instant,
-    failing_since: Option<Instant>,
-    /// The code of the error that this leader has reported. Messages vary, and each report is an entry in the Raft log.
-    reported: Option<Code>,
-    has_registered_groups: bool,
-    has_started_members: bool,
-    may_decide: bool,
-    kept: Option<NewRecords>,
-}
-
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     restores: Arc<StreamRestores>,
     shard: Arc<Shard>,
     copier: Copier,
-    jobs: BTreeMap<StreamId, JobState>,
+    jobs: BTreeMap<StreamId, Progress>,
     /// The job that had the last turn.
     last: StreamId,
 }
@@ -127,120 +105,12 @@ impl Scheduler {
         let found =
             self.shard.local_state().restores().jobs().get(&copy).map(|job| (job.spec.clone(), job.started));
         let Some((spec, began)) = found else { return Ok(Turn::Paused) };
-        let job = self.jobs.entry(copy).or_insert_with(|| JobState {
-            pace: Pace::new(
-                share_of_rate(&spec, self.restores.local.description.shards),
-                self.restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate),
-            ),
-            first_turn: Instant::now(),
-            failing_since: None,
-            reported: None,
-            has_registered_groups: false,
-            has_started_members: false,
-            may_decide: false,
-            kept: None,
+        let restores = &*self.restores;
+        let progress = self.jobs.entry(copy).or_insert_with(|| {
+            let rate = share_of_rate(&spec, restores.local.description.shards);
+            Progress::new(Pace::new(rate, restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate)))
         });
-        let target = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
-        let rollback = RollbackJob::new(&self.restores, copy, &spec);
-        if is_orphan(&self.restores, &spec).await? || rollback.is_orphan().await? {
-            return self.commit(RestoreOp::Cancel(copy), &target).await.map(|()| Turn::Paused);
-        }
-        if Some(began) <= self.restores.local.description.cut && is_undecided_rollback(&spec) {
-            let message = "the cluster was restored to a time before this rollback was decided; start it again if you still want it";
-            return self.give_up(copy, &target, Error::new(Code::Unavailable, message)).await;
-        }
-        if has_outdated_settings(&self.shard, copy) {
-            let message = "the stream's settings have changed while the untrim was planned; start it again";
-            return self.give_up(copy, &target, Error::new(Code::ConfigChanged, message)).await;
-        }
-        let mut partitions = Partitions::of(&self.restores, &spec);
-        if let Some(partitions) = &mut partitions {
-            if spec.extension.is_instant
-                && job.first_turn.elapsed() < START_GRACE
-                && !partitions.have_begun(copy).await?
-            {
-                job.pace.rate.resume_at = Instant::now() + POLL_INTERVAL;
-                return Ok(Turn::Paused);
-            }
-            if partitions.start(copy).await? == Start::Cancelled {
-                return self.repeat_cancellation(copy, &spec, &target).await;
-            }
-        }
-        if !job.may_decide && Box::pin(rollback.has_cancelled_member()).await? {
-            return self.repeat_cancellation(copy, &spec, &target).await;
-        }
-        if !job.has_started_members {
-            Box::pin(rollback.start_members()).await?;
-            job.has_started_members = true;
-        }
-        let before = self.copier.position(copy);
-        let started = Instant::now();
-        let turn = self.copier.copy(copy, &spec, &mut job.pace).await;
-        if self.copier.position(copy) != before {
-            job.failing_since = None;
-            job.reported = None;
-        } else if turn.is_err() {
-            job.failing_since.get_or_insert(started);
-        }
-        let turn = turn?;
-        if turn == Turn::Complete && !job.has_registered_groups {
-            Box::pin(groups::register(&self.restores, &spec)).await?;
-            job.has_registered_groups = true;
-        }
-        if !job.may_decide && turn == Turn::Complete && Box::pin(rollback.may_decide()).await? {
-            if let Some(time) = rollback.time_to_confirm().await? {
-                Box::pin(horizon::flush(&self.restores, &spec)).await?;
-                match Box::pin(horizon::check(&self.restores, time)).await {
-                    Err(error) if error.code == Code::NotCovered => {
-                        return self.give_up(copy, &target, error).await;
-                    }
-                    checked => checked?,
-                }
-            }
-            job.may_decide = true;
-        }
-        let pause = match (turn, partitions) {
-            (Turn::Complete, _) if !job.may_decide => PARENT_POLL_INTERVAL,
-            (Turn::Complete, Some(partitions))
-                if !partitions.finish(copy, &mut job.kept, &mut job.pace).await?
-                    || !Box::pin(rollback.complete()).await? =>
-            {
-                PARENT_POLL_INTERVAL
-            }
-            (Turn::Complete, _) if spec.topic.as_ref().is_some_and(|topic| topic.parent.is_some()) => {
-                PARTITION_POLL_INTERVAL
-            }
-            (turn, _) => return Ok(turn),
-        };
-        // Kept records are still to be paid for. The last batch of a finished copy is not.
-        let earliest = if job.kept.is_some() { job.pace.rate.resume_at } else { Instant::now() };
-        job.pace.rate.resume_at = earliest.max(Instant::now() + pause);
-        job.failing_since = None;
-        job.reported = None;
-        self.copier.clear_error(copy, &target).await.map(|()| Turn::Paused)
-    }
-
-    /// Cancels a job whose cancellation a recovery has lost.
-    async fn repeat_cancellation(
-        &self,
-        copy: StreamId,
-        spec: &RestoreSpec,
-        target: &StreamRef,
-    ) -> Result<Turn> {
-        tracing::warn!(stream = %target, "cancelling a stream restore, because its other partitions or topics may have cancelled it");
-        if matches!(spec.extension.role, Some(RollbackRole::Member { .. })) {
-            // Its root then finds this cancellation.
-            return self.commit(RestoreOp::Cancel(copy), target).await.map(|()| Turn::Paused);
-        }
-        Box::pin(self.restores.cancel(target, Some(copy))).await.map(|_| Turn::Paused)
-    }
-
-    /// Cancels a job that must not finish, and records the reason.
-    async fn give_up(&self, copy: StreamId, target: &StreamRef, error: Error) -> Result<Turn> {
-        tracing::error!(stream = %target, %error, "cancelling a stream restore");
-        let error = Some(error.message);
-        self.commit(RestoreOp::Report { copy, error }, target).await?;
-        Box::pin(self.restores.cancel(target, Some(copy))).await.map(|_| Turn::Paused)
+        Driver::new(restores, &self.shard, &mut self.copier, progress, copy, &spec).run(began).await
     }
 
     async fn finish(&self, copy: StreamId) -> Result<()> {
@@ -274,16 +144,16 @@ impl Scheduler {
     async fn note_failure(&mut self, copy: StreamId, error: &Error) {
         let restore = describe_running(&self.shard.local_state(), copy);
         let Some((job, restore)) = self.jobs.get_mut(&copy).zip(restore) else { return };
-        let failing_for = job.failing_since.get_or_insert_with(Instant::now).elapsed();
+        let failing_for = job.failures.since.get_or_insert_with(Instant::now).elapsed();
         job.pace.rate.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         // An offset mismatch means that batches of an earlier turn or leader were committed late.
         let is_transient = error.code.is_retryable() || error.code == Code::OffsetMismatch;
         if (is_transient && failing_for < STALLED_AFTER)
-            || (job.reported == Some(error.code) && restore.error.is_some())
+            || (job.failures.reported == Some(error.code) && restore.error.is_some())
         {
             return tracing::debug!(stream = %restore.stream, %error, "retrying a stream restore");
         }
-        job.reported = Some(error.code);
+        job.failures.reported = Some(error.code);
         tracing::error!(stream = %restore.stream, %error, "a stream restore has stalled; retrying");
         let error = Some(error.message.chars().take(MAX_ERROR_CHARS).collect());
         // If this fails, the next failure of the job is reported.
@@ -293,19 +163,6 @@ impl Scheduler {
     async fn commit(&self, op: RestoreOp, stream: &StreamRef) -> Result<()> {
         self.restores.catalog.control(&self.shard, ControlOp::Restore(op), stream).await.map(drop)
     }
-}
-
-/// Whether the job discards records, and its cancellation would leave everything as it was. A cluster restore doesn't resume such a job,
-/// because the operator may have chosen the time to undo it.
-fn is_undecided_rollback(spec: &RestoreSpec) -> bool {
-    spec.mode == RestoreMode::Replace
-        && spec.topic.as_ref().is_none_or(|topic| topic.parent.is_none() && topic.decided.is_none())
-        && !matches!(spec.extension.role, Some(RollbackRole::Member { .. }))
-}
-
-fn has_outdated_settings(shard: &Shard, copy: StreamId) -> bool {
-    let state = shard.local_state();
-    state.restores().jobs().get(&copy).is_some_and(|job| job.has_outdated_settings(&state))
 }
 
 /// The partitions of a topic share the rate of its restore. One of them copies at a time in each shard.
@@ -321,7 +178,7 @@ async fn interrupted(shard: &Shard, copy: StreamId) {
     }
 }
 
-/// Keeps the holds of the shard's jobs from lapsing. It never returns.
+/// Keeps the holds of the shard's jobs from lapsing. This function never returns.
 async fn renew_holds(restores: &StreamRestores, shard: &Shard) {
     loop {
         sleep(HOLD_CHECK_INTERVAL).await;

@@ -1,12 +1,7 @@
-//! Restores all partitions of a topic, or none of them.
+//! The steps with which the job of partition 0 restores all partitions of its topic, or none of them.
 //!
-//! The job of partition 0 is the parent. Each other partition gets a job in its own shard, which copies the records and then waits. When all
-//! are copied, the parent's leader commits the decision, swaps the other partitions in, and swaps partition 0 last. Every step can be
-//! repeated, so any leader can continue. A job whose parent is gone cancels itself.
-//!
-//! Each phase is archived before the next one begins. Wherever the archive's shards end, a cluster that is restored from it therefore
-//! continues the restore, or has none of it (ADR 36). A cancellation doesn't wait for the archive, so that it works during an outage.
-//! A parent that has lost its cancellation finds it in the partitions' journals.
+//! That job is the coordinator, and the `parent` of the other jobs. Each step is archived before the next one begins. Wherever the
+//! archive's shards end, a cluster that is restored from it therefore continues the restore, or has none of it.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,16 +9,16 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_state::{Change, Layout, ShardState};
 use duramen_types::kafka::{KafkaOp, RestoreTotals, TopicRestore};
-use duramen_types::{
-    ControlOp, HybridTime, Offset, RestoreMode, RestoreOp, RestoreSpec, RestoreState, StreamId,
-};
+use duramen_types::{ControlOp, HybridTime, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
 use super::StreamRestores;
 use super::copier::{JOB, Pace, Turn};
+use super::job::{Kind, Role};
 use super::keep_new::NewRecords;
 use super::new_consumers::NewConsumers;
 use super::planner::Planner;
+use super::protocol::Participants;
 use crate::bulk_appends::archive_is_lagging;
 use crate::cluster::{StateRef, TopicStates};
 use crate::query::StreamQuery;
@@ -48,14 +43,6 @@ pub(super) struct PartitionJob {
     pub(super) replaced: Range<Offset>,
 }
 
-/// The result of starting the jobs of the partitions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Start {
-    Complete,
-    /// They were cancelled before, and a recovery has lost the parent's cancellation. The partitions may have new records.
-    Cancelled,
-}
-
 /// The other partitions of one restore.
 pub(super) struct Partitions<'a> {
     restores: &'a StreamRestores,
@@ -65,13 +52,12 @@ pub(super) struct Partitions<'a> {
 }
 
 impl<'a> Partitions<'a> {
-    /// `None` unless the job is a parent. A single stream counts as one if it keeps new records or concerns transactions.
+    /// `None` unless the job [coordinates](Role::coordinates) a topic.
     pub(super) fn of(restores: &'a StreamRestores, parent: &RestoreSpec) -> Option<Self> {
-        let is_parent = |topic: &&TopicRestore| {
-            topic.parent.is_none()
-                && (topic.jobs > 1 || parent.extension.keep_new.is_some() || parent.extension.role.is_some())
-        };
-        let topic = parent.topic.as_ref().filter(is_parent)?.clone();
+        if !Role::of(parent).coordinates() {
+            return None;
+        }
+        let topic = parent.topic.clone()?;
         let source = StreamRef { tenant: parent.tenant.clone(), name: parent.source_name.clone() };
         Some(Self {
             restores,
@@ -127,21 +113,21 @@ impl<'a> Partitions<'a> {
     }
 
     /// Starts the jobs that the parent `id` still lacks. A decided parent lacks none.
-    pub(super) fn start(&mut self, id: StreamId) -> BoxFuture<'_, Result<Start>> {
+    pub(super) fn start(&mut self, id: StreamId) -> BoxFuture<'_, Result<Participants>> {
         Box::pin(async move {
             self.restores.states().sync_all().await?;
             let Some(started) = Self::of_job(self.restores, &self.target(0), id)
                 .await?
                 .filter(|started| started.topic.decided.is_none())
             else {
-                return Ok(Start::Complete);
+                return Ok(Participants::NotCancelled);
             };
             self.parent = started.parent;
             self.topic = started.topic;
             let states = self.states(self.topic.jobs).await?;
             let began = self.topic.topic.version;
             if has_cancellation(&states, &self.target(0), began) {
-                return Ok(Start::Cancelled);
+                return Ok(Participants::Cancelled);
             }
             self.finish_deletion(&states).await?;
             self.planner.last_states.forget_leftovers();
@@ -151,7 +137,7 @@ impl<'a> Partitions<'a> {
                     Some(job) if job.parent >= id => continue,
                     Some(orphan) => self.end(&[orphan], RestoreOp::Cancel).await?,
                     None if states.query(&self.target(index), HasForgotten(began)) => {
-                        return Ok(Start::Cancelled);
+                        return Ok(Participants::Cancelled);
                     }
                     None => {}
                 }
@@ -163,7 +149,7 @@ impl<'a> Partitions<'a> {
             // The requesting node and the parent's leader may both be doing this.
             match commit_all(self.restores, begins).await {
                 Err(error) if !self.has_all(&self.jobs(id).await?) => Err(error),
-                _ => Ok(Start::Complete),
+                _ => Ok(Participants::NotCancelled),
             }
         })
     }
@@ -171,7 +157,7 @@ impl<'a> Partitions<'a> {
     /// Deletes the partitions that have outlived their topic, before an undelete plans them. A cluster restore can lose their deletions
     /// and keep the parent. Without `keep_new`, their jobs would discard whatever they accept after the plan.
     async fn finish_deletion(&self, states: &TopicStates<'_>) -> Result<()> {
-        if self.parent.mode != RestoreMode::Undelete || self.parent.extension.keep_new.is_some() {
+        if Kind::of(&self.parent) != Kind::Undelete {
             return Ok(());
         }
         // A partition with a later version has not missed that deletion. Its own undelete is what partition 0 has lost.
@@ -200,51 +186,55 @@ impl<'a> Partitions<'a> {
         jobs.len() + 1 == self.topic.jobs as usize
     }
 
-    /// Swaps the partitions in if all of them are copied, and returns whether it did. Partition 0 must be copied already.
+    /// Commits the decision if all partitions are full, and returns whether it did. Partition 0 must be full already.
     ///
     /// `kept` has this leader's progress with the new records between the calls.
-    pub(super) async fn finish(
+    pub(super) async fn decide(
         &self,
         id: StreamId,
         kept: &mut Option<NewRecords>,
         pace: &mut Pace,
     ) -> Result<bool> {
         self.restores.states().sync_all().await?;
-        if self.topic.decided.is_none() {
-            let jobs = self.jobs(id).await?;
-            if !self.has_all(&jobs) || jobs.iter().any(|job| job.tail < job.source_end) {
+        let jobs = self.jobs(id).await?;
+        if !self.has_all(&jobs) || jobs.iter().any(|job| job.tail < job.source_end) {
+            return Ok(false);
+        }
+        // The time at which the last partition was blocked must precede the decision, because it can undo the restore.
+        for started in jobs.iter().filter_map(|job| job.restore.started) {
+            self.restores.local.clock.adopt(started);
+        }
+        let mut totals = RestoreTotals::default();
+        for StreamRestore { offsets, bytes, discarded, .. } in jobs.iter().map(|job| &job.restore) {
+            totals.records += offsets.end.since(offsets.start);
+            totals.bytes += bytes;
+            totals.discarded += discarded.end.since(discarded.start);
+        }
+        if let Some(keep) = self.parent.extension.keep_new {
+            let Some(own) = self.job(&self.states(1).await?, 0).filter(|job| job.copy == id) else {
+                return Ok(false);
+            };
+            let all: Vec<_> = [own].into_iter().chain(jobs).collect();
+            // After the loss of all disks, no copy has a record that the live partitions lack.
+            self.archive(self.topic.jobs).await?;
+            let mut records = kept.take().unwrap_or_else(|| {
+                NewRecords::new(self.restores, &all, self.topic.topic.config.partitions, keep)
+            });
+            let turn = Box::pin(records.append(self.restores, pace)).await?;
+            *kept = Some(records);
+            if turn == Turn::Paused {
                 return Ok(false);
             }
-            // The time at which the last partition was blocked must precede the decision, because it can undo the restore.
-            jobs.iter()
-                .filter_map(|job| job.restore.started)
-                .for_each(|time| self.restores.local.clock.adopt(time));
-            let mut totals = RestoreTotals::default();
-            for StreamRestore { offsets, bytes, discarded, .. } in jobs.iter().map(|job| &job.restore) {
-                totals.records += offsets.end.since(offsets.start);
-                totals.bytes += bytes;
-                totals.discarded += discarded.end.since(discarded.start);
-            }
-            if let Some(keep) = self.parent.extension.keep_new {
-                let Some(own) = self.job(&self.states(1).await?, 0).filter(|job| job.copy == id) else {
-                    return Ok(false);
-                };
-                let all: Vec<_> = [own].into_iter().chain(jobs).collect();
-                // After the loss of all disks, no copy has a record that the live partitions lack.
-                self.archive(self.topic.jobs).await?;
-                let mut records = kept.take().unwrap_or_else(|| {
-                    NewRecords::new(self.restores, &all, self.topic.topic.config.partitions, keep)
-                });
-                let turn = Box::pin(records.append(self.restores, pace)).await?;
-                *kept = Some(records);
-                if turn == Turn::Paused {
-                    return Ok(false);
-                }
-            }
-            // After the loss of all disks, a decided restore has every copy.
-            self.archive(self.topic.jobs).await?;
-            commit_all(self.restores, vec![(self.target(0), RestoreOp::Decide(id, totals))]).await?;
         }
+        // After the loss of all disks, a decided restore has every copy.
+        self.archive(self.topic.jobs).await?;
+        commit_all(self.restores, vec![(self.target(0), RestoreOp::Decide(id, totals))]).await?;
+        Ok(true)
+    }
+
+    /// Swaps the other partitions of a decided restore in, and waits until that is archived. Call it after [`Self::start`] or
+    /// [`Self::decide`], which make sure that this node knows all jobs.
+    pub(super) async fn swap(&self, id: StreamId) -> Result<()> {
         // After the loss of all disks, a swapped partition has the decision, and a swapped partition 0 has all the others.
         self.archive(1).await?;
         let groups = Box::pin(NewConsumers::find(self.restores, &self.parent)).await?;
@@ -253,7 +243,7 @@ impl<'a> Partitions<'a> {
         self.end(&self.jobs(id).await?, RestoreOp::Finish).await?;
         // No consumer sees the swapped partitions before partition 0.
         Box::pin(groups.start(1..self.topic.topic.config.partitions)).await?;
-        self.archive(self.topic.jobs).await.map(|()| true)
+        self.archive(self.topic.jobs).await
     }
 
     /// Waits until the archive has everything that this node knows of the shards of the first `partitions`.
