@@ -24,6 +24,8 @@ mod pieces;
 mod plan;
 mod planner;
 mod protocol;
+mod records;
+mod request;
 mod revert;
 mod rollback;
 mod rollback_plan;
@@ -31,6 +33,7 @@ mod router;
 mod scheduler;
 mod tenant;
 mod topic;
+mod untrim;
 
 use std::sync::Arc;
 
@@ -50,6 +53,7 @@ use self::holds::Holds;
 use self::new_consumers::NewConsumers;
 use self::plan::Source;
 use self::planner::{Detail, Planner, before_swaps};
+use self::request::{check_request, name_taken};
 use self::rollback::RollbackJob;
 use self::rollback_plan::RollbackPlan;
 pub(crate) use self::scheduler::Scheduler;
@@ -103,7 +107,7 @@ impl StreamRestores {
     }
 
     pub(crate) async fn restore(&self, request: &RestoreRequest) -> Result<TopicRestorePlan> {
-        plan::check_request(request)?;
+        check_request(request)?;
         self.catalog.check_tenant(&request.stream.tenant).await?;
         let reverts = request.effective_mode() == RestoreMode::Revert;
         if reverts
@@ -234,7 +238,7 @@ impl StreamRestores {
                 "give the time to restore, because the history of stream {stream} has no `{kind}` event"
             );
             match exists {
-                true if mode == RestoreMode::Undelete && !request.keep_new => plan::name_taken(stream),
+                true if mode == RestoreMode::Undelete && !request.keep_new => name_taken(stream),
                 true => Error::new(Code::InvalidArgument, message),
                 false => Error::new(Code::UnknownStream, format!("check the name, or {message}")),
             }

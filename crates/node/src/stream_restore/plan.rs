@@ -6,19 +6,19 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, ReadBatch, RestoreRequest, Result, StreamRef, StreamRestore};
-use duramen_replication::time::rfc3339;
 use duramen_state::{Change, Event, Layout, ShardState, Stream};
-use duramen_types::access::RESERVED_TENANT;
 use duramen_types::kafka::settings::CLEANUP_POLICY;
 use duramen_types::kafka::{Topic, TopicConfig, TopicRestore};
 use duramen_types::{
     CursorName, FeatureLevel, Gaps, HybridTime, KeepNew, Offset, Piece, RestoreExtension, RestoreMode,
-    RestoreOp, RestoreSpec, StreamConfig, StreamId, TenantName,
+    RestoreOp, RestoreSpec, StreamConfig, StreamId,
 };
 
 use super::pieces::PieceFinder;
-use super::{lineage, revert};
-use crate::errors::{mirrored, missing_at, reject_system_stream};
+use super::records::{Records, Versions};
+use super::request::{invalid, name_taken};
+use super::{lineage, revert, untrim};
+use crate::errors::mirrored;
 use crate::stream_history::{describe_spec, replaced_offsets};
 
 /// The default limit of a restore, in bytes per second.
@@ -57,73 +57,8 @@ pub(super) struct Plan {
     pub(super) finder: PieceFinder,
 }
 
-fn invalid<T>(message: impl Into<String>) -> Result<T> {
-    Err(Error::new(Code::InvalidArgument, message))
-}
-
-pub(super) fn name_taken(stream: &StreamRef) -> Error {
-    Error::new(
-        Code::StreamExists,
-        format!(
-            "stream {stream} exists, so a restore must revert it, replace it, keep its new records (`keep_new`), or use another name"
-        ),
-    )
-}
-
-pub(super) fn check_tenant(tenant: &TenantName) -> Result<()> {
-    if tenant.as_str() != RESERVED_TENANT {
-        return Ok(());
-    }
-    let message = format!(
-        "the streams of tenant {tenant} can't be restored, because that could make revoked tokens valid again"
-    );
-    Err(Error::new(Code::PermissionDenied, message))
-}
-
-pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
-    check_tenant(&request.stream.tenant)?;
-    if let Some((topic, _)) = request.stream.name.as_partition().filter(|_| request.new_name.is_none()) {
-        return invalid(format!(
-            "stream {} is a partition; restore the whole topic {topic}, or copy the partition to another name",
-            request.stream
-        ));
-    }
-    let mode = request.effective_mode();
-    if request.keep_new && (mode != RestoreMode::Undelete || request.stream.name.is_system()) {
-        return invalid("`keep_new` applies only to the undelete of an ordinary stream or a topic");
-    }
-    if request.partitioner.is_some() && !request.keep_new {
-        return invalid("`partitioner` requires `keep_new`");
-    }
-    if request.restore_cursors && mode != RestoreMode::Replace {
-        return invalid("`restore_cursors` requires the mode `replace`");
-    }
-    if (request.linked || request.split_transactions) && mode.released() != RestoreMode::Replace {
-        return invalid("`linked` and `split_transactions` require the mode `replace` or `revert`");
-    }
-    if mode == RestoreMode::Revert {
-        revert::check_request(request)?;
-    }
-    if request.linked && request.split_transactions {
-        return invalid("`linked` can't be combined with `split_transactions`");
-    }
-    match (mode, &request.new_name) {
-        (RestoreMode::Copy, Some(_)) => reject_system_stream(&request.target()),
-        (RestoreMode::Copy, None) => invalid("the mode `copy` requires `new_name`"),
-        (mode, Some(_)) => invalid(format!("`new_name` can't be combined with the mode `{mode}`")),
-        (RestoreMode::Replace | RestoreMode::Revert, None) if request.as_of.is_none() => {
-            invalid(format!("the mode `{mode}` requires `as_of`"))
-        }
-        (_, None) => Ok(()),
-    }
-}
-
 impl Plan {
-    /// `source` is the state of the source's shard at `as_of`, and `now` is the current state of the target's shard. Without `source`, it
-    /// plans the untrim of a partition that was added after that time.
-    ///
-    /// `last` has the same stream just before its deletion, and supplies the tail, the cursors and the transactions. Its trims are ignored,
-    /// because retention may have made them while the deletion was delayed.
+    /// Plans the job of one stream or partition. [`Versions`] describes the states.
     pub(super) fn new(
         request: &RestoreRequest,
         as_of: HybridTime,
@@ -132,172 +67,48 @@ impl Plan {
         now: &ShardState,
         events: Vec<Event>,
     ) -> Result<Self> {
-        let mode = request.effective_mode().released();
-        let target = request.target();
-        let live = find(now, &target);
-        if live.is_some_and(|(id, _)| now.mirrors().partition(id).is_some()) {
-            return Err(mirrored(&target));
-        }
-        if live.is_some() && matches!(mode, RestoreMode::Undelete | RestoreMode::Copy) && !request.keep_new {
-            return Err(name_taken(&target));
-        }
-        let past_state = source.unwrap_or(now);
-        let (past_id, past) =
-            find(past_state, &request.stream).ok_or_else(|| missing_at(&request.stream, as_of))?;
-        let last_state = last.map_or(past_state, |last| &last.state);
-        let last_stream = last_state.stream(past_id).expect("the last state has the same stream");
-        let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
-        let past_topic = past_state.kafka().topics.of(past_id, past);
-        let mut topic = restored_topic(request, &past_topic, live_topic.as_deref())?;
-        let was_compacted = live_topic.as_ref().is_some_and(|live| live.config.is_or_was_compacted());
-        if was_compacted && now.level() >= FeatureLevel::COMPACTION {
-            topic.topic.config.remember_compaction();
-        }
+        check_target(request, now)?;
+        let versions = Versions::find(request, as_of, source, last, now)?;
+        let topic = topic_of_job(&versions, &events)?;
         check_has_originals(request, now)?;
-        topic.until_deletion |= mode != RestoreMode::Untrim
-            && deletion_of(&events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
-        let readable = source.map_or(Offset::ZERO, |_| past.trimmed);
-        let mut first = request.from_offset.unwrap_or(readable);
-        let mut extension = RestoreExtension::default();
-        extension.keep_new = request.keep_new.then_some(KeepNew { partitioner: request.partitioner });
-        extension.restores_cursors = request.restore_cursors;
-        // The version of the source whose tail and settings the restored stream gets.
-        let (id, latest) = match mode {
-            RestoreMode::Untrim => live.ok_or_else(|| cannot_untrim(&target, as_of))?,
-            _ => (past_id, last_stream),
+        let mut records = match request.effective_mode() {
+            RestoreMode::Untrim => untrim::records(&versions, &topic, &events)?,
+            _ => Records::of_source(&versions, &events),
         };
-        extension.is_instant = mode != RestoreMode::Copy
-            && request.rate.is_none_or(|rate| rate == 0)
-            && now.level() >= FeatureLevel::INSTANT_RESTORE;
-        let live_layout = live.map(|(id, _)| now.layout(id)).unwrap_or_default();
-        extension.live_reverted = live_layout.reverted().clone();
-        extension.reverted = past_state.layout(past_id).reverted().clone();
-        let mut finder = PieceFinder::new(&events);
-        last.iter().for_each(|last| finder.add_state(&last.state, past_id));
-        finder.add_state(past_state, past_id);
-        let mut layout =
-            source.map_or_else(|| Layout::stored(id, None), |source| source.compaction().layout(past_id));
-        let mut undoes_compaction = false;
-        let mut expands_image = false;
-        if mode == RestoreMode::Untrim {
-            first = first.min(latest.trimmed);
-            extension.reverted = extension.live_reverted.clone();
-            finder.add_state(now, id);
-            finder.ancestors = lineage::ancestors(&events, id, source.map(|_| past_id), first)
-                .ok_or_else(|| has_other_lineage(&target, &events, id, as_of))?;
-            let current = now.compaction().layout(id);
-            let has_later_pass =
-                current.gaps_end() > layout.gaps_end().max(first) || (id == past_id && current != layout);
-            expands_image = has_later_pass;
-            undoes_compaction = has_later_pass && !topic.topic.config.has_compaction();
-            if undoes_compaction && first < readable {
-                return Err(cannot_undo_compaction(&target, as_of, readable));
-            }
-            // After a rollback into it, that image lacks the records that the discarded ones had overwritten.
-            let is_past_usable = layout.gaps_end() <= first
-                || lineage::has_same_records(&events, id, past_id, layout.gaps_end());
-            if first == latest.trimmed && !undoes_compaction {
-                // The other partitions of a topic may have something to untrim.
-                if topic.jobs == 1 {
-                    return invalid(format!(
-                        "stream {target} is readable from offset {first}, so there is nothing to untrim as of {}{}",
-                        rfc3339(as_of),
-                        compaction_advice(Some(&topic))
-                    ));
-                }
-                if first < readable || !is_past_usable {
-                    finder.ancestors.clear();
-                    layout = current;
-                    expands_image = false;
-                }
-            } else if !is_past_usable {
-                return Err(cannot_untrim(&target, as_of));
-            }
+        records.check_first(&versions)?;
+        let mut spec = job_of(&versions, &records, topic, &events);
+        if records.layout.gaps_end() > records.first {
+            spec.extension.gaps_end = records.layout.gaps_end();
+            lineage::start_with_gaps_of(&mut records.finder.ancestors, &records.layout);
         }
-        let ancestor_bytes = if finder.ancestors.is_empty() { 0 } else { past.appended_bytes };
-        let compacted_bytes =
-            source.and_then(|source| source.compacted_bytes(past_id)).filter(|_| id == past_id);
-        let removed_bytes = compacted_bytes.map_or(0, |bytes| past.appended_bytes.saturating_sub(bytes));
-        if layout.gaps_end() > first {
-            extension.gaps_end = layout.gaps_end();
-            lineage::start_with_gaps_of(&mut finder.ancestors, &layout);
-        }
-        // Even a copy without records needs the ranges, for a later untrim.
-        if mode != RestoreMode::Untrim && latest.next > Offset::ZERO {
-            extension.aborted = last_state.transactions().aborted.get(&id).cloned();
-            extension.first_undecided = last_state.transactions().first_undecided.get(&id).copied();
-        }
-        let end = latest.next;
-        // A job's time must cover its records and their visibility. Otherwise it is that of the topic, which a repeated restore needs.
-        let later =
-            last.filter(|_| end > past.next || past_state.transactions().first_undecided.contains_key(&id));
-        if request.from_offset.is_some() && !(readable..=end).contains(&first) {
-            let message =
-                format!("stream {}: offset {first} was not readable at {}", request.stream, rfc3339(as_of));
-            return Err(Error::new(Code::OutOfRange, message).with_first_readable(readable).with_tail(end));
-        }
-        let continues_live = target == request.stream
-            && live.is_some_and(|(live_id, _)| lineage::has_same_records(&events, live_id, id, end));
-        if mode == RestoreMode::Replace
-            && !continues_live
-            && now.level() >= FeatureLevel::INSTANT_RESTORE
-            && let Some((live_id, _)) = live.filter(|(_, live)| first <= live.trimmed)
-        {
-            extension.shared_end = lineage::shared_end(&events, live_id, id);
-        }
+        let Versions { live, past, past_id, .. } = versions;
         let cursors = match live {
-            Some((_, live)) if continues_live && !request.restore_cursors => &live.cursors,
+            Some((_, live)) if spec.keeps_live_cursors() => &live.cursors,
             _ => {
-                topic.metadata = last_state.kafka().metadata.of_stream(past_id);
-                &last_stream.cursors
+                if let Some(topic) = &mut spec.topic {
+                    topic.metadata = versions.last_state().kafka().metadata.of_stream(past_id);
+                }
+                &versions.last_stream().cursors
             }
         };
-        let cursors = cursors.iter().map(|(name, cursor)| (name.clone(), cursor.offset.min(end))).collect();
-        let spec = RestoreSpec {
-            topic: target.name.rescued().map(|_| topic),
-            tenant: target.tenant,
-            name: target.name,
-            mode,
-            live: live.map(|(id, _)| id),
-            continues_live,
-            source_name: request.stream.name.clone(),
-            source: id,
-            as_of: later.map_or(as_of, |last| last.time),
-            base: first,
-            first,
-            end,
-            bytes: if first < end {
-                latest.appended_bytes.saturating_add(ancestor_bytes).saturating_sub(removed_bytes)
-            } else {
-                0
-            },
-            config: StreamConfig {
-                // An untrim must neither repeat its trim nor cause another one.
-                retention: past.config.retention.looser(latest.config.retention),
-                ..latest.config.clone()
-            },
-            was_fenced: last_stream.fencing_token.is_some(),
-            rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
-            hold: None,
-            extension,
-        };
-        let expanded_bytes = expands_image.then_some(spec.bytes);
-        let has_late_commits = now.transactions().late_commits.are_complete_after(as_of);
-        let live_policy = live_topic.and_then(|topic| topic.config.settings.get(CLEANUP_POLICY).cloned());
-        let live = live.map(|(_, live)| live.clone());
+        let live_topic = live.map(|(id, live)| now.kafka().topics.of(id, live));
+        let was_limited = versions.past_state().kafka().topics.of(past_id, past).config.allows_deletion();
         Ok(Self {
-            spec,
-            cursors,
-            live,
-            live_policy,
-            live_layout,
+            cursors: cursors
+                .iter()
+                .map(|(name, cursor)| (name.clone(), cursor.offset.min(spec.end)))
+                .collect(),
+            live: live.map(|(_, live)| live.clone()),
+            live_policy: live_topic.and_then(|topic| topic.config.settings.get(CLEANUP_POLICY).cloned()),
+            live_layout: live.map(|(id, _)| now.layout(id)).unwrap_or_default(),
             events,
-            undoes_compaction,
+            undoes_compaction: records.undoes_compaction,
             keeps_later_trim: false,
-            expanded_bytes,
-            past_size_limit: past.config.retention.bytes.filter(|_| past_topic.config.allows_deletion()),
-            has_late_commits,
-            finder,
+            expanded_bytes: records.expands_image.then_some(spec.bytes),
+            past_size_limit: if was_limited { past.config.retention.bytes } else { None },
+            has_late_commits: now.transactions().late_commits.are_complete_after(as_of),
+            finder: records.finder,
+            spec,
         })
     }
 
@@ -434,7 +245,90 @@ impl Plan {
     }
 }
 
-/// A copied image may lack the tombstones that must hide restored records.
+/// Fails if the target's name belongs to a stream that this kind of restore must not replace.
+fn check_target(request: &RestoreRequest, now: &ShardState) -> Result<()> {
+    let target = request.target();
+    let Some((id, _)) = find(now, &target) else { return Ok(()) };
+    if now.mirrors().partition(id).is_some() {
+        return Err(mirrored(&target));
+    }
+    if matches!(request.effective_mode(), RestoreMode::Undelete | RestoreMode::Copy) && !request.keep_new {
+        return Err(name_taken(&target));
+    }
+    Ok(())
+}
+
+/// The job that restores these records. It has no pieces, gaps or commit metadata yet.
+fn job_of(
+    versions: &Versions<'_>,
+    records: &Records<'_>,
+    topic: TopicRestore,
+    events: &[Event],
+) -> RestoreSpec {
+    let &Versions { request, now, live, .. } = versions;
+    let &Records { id, latest, first, .. } = records;
+    let mode = request.effective_mode().released();
+    let target = request.target();
+    let continues_live = target == request.stream
+        && live.is_some_and(|(live_id, _)| lineage::has_same_records(events, live_id, id, latest.next));
+    let can_refer = now.level() >= FeatureLevel::INSTANT_RESTORE;
+
+    let mut extension = RestoreExtension::default();
+    extension.keep_new = request.keep_new.then_some(KeepNew { partitioner: request.partitioner });
+    extension.restores_cursors = request.restore_cursors;
+    extension.is_instant =
+        can_refer && mode != RestoreMode::Copy && request.rate.is_none_or(|rate| rate == 0);
+    extension.reverted = records.reverted.clone();
+    extension.aborted.clone_from(&records.aborted);
+    extension.first_undecided = records.first_undecided;
+    if let Some((live_id, live)) = live {
+        extension.live_reverted = now.layout(live_id).reverted().clone();
+        if can_refer && mode == RestoreMode::Replace && !continues_live && first <= live.trimmed {
+            extension.shared_end = lineage::shared_end(events, live_id, id);
+        }
+    }
+    // Only the streams that can have a `~rescued` stream belong to a topic.
+    let has_topic = target.name.rescued().is_some();
+    RestoreSpec {
+        topic: has_topic.then_some(topic),
+        tenant: target.tenant,
+        name: target.name,
+        mode,
+        live: live.map(|(id, _)| id),
+        continues_live,
+        source_name: request.stream.name.clone(),
+        source: id,
+        as_of: versions.time_of_job(records),
+        base: first,
+        first,
+        end: latest.next,
+        bytes: records.estimate_bytes(versions),
+        config: StreamConfig {
+            // An untrim must neither repeat its trim nor cause another one.
+            retention: versions.past.config.retention.looser(latest.config.retention),
+            ..latest.config.clone()
+        },
+        was_fenced: versions.last_stream().fencing_token.is_some(),
+        rate: NonZeroU64::new(request.rate.unwrap_or(DEFAULT_RATE)),
+        hold: None,
+        extension,
+    }
+}
+
+fn topic_of_job(versions: &Versions<'_>, events: &[Event]) -> Result<TopicRestore> {
+    let &Versions { request, as_of, now, past_id, past, .. } = versions;
+    let live = versions.live.map(|(id, live)| now.kafka().topics.of(id, live));
+    let past = versions.past_state().kafka().topics.of(past_id, past);
+    let mut topic = restored_topic(request, &past, live.as_deref())?;
+    if now.level() >= FeatureLevel::COMPACTION && live.is_some_and(|live| live.config.is_or_was_compacted()) {
+        topic.topic.config.remember_compaction();
+    }
+    topic.until_deletion |= request.effective_mode() != RestoreMode::Untrim
+        && deletion_of(events, past_id).is_some_and(|deletion| deletion.time == as_of.next());
+    Ok(topic)
+}
+
+/// Rejects `--keep-new` for a live stream that is the copy of an image, which may lack the tombstones that must hide restored records.
 fn check_has_originals(request: &RestoreRequest, now: &ShardState) -> Result<()> {
     let target = request.target();
     if request.keep_new
@@ -446,44 +340,6 @@ fn check_has_originals(request: &RestoreRequest, now: &ShardState) -> Result<()>
         ));
     }
     Ok(())
-}
-
-/// The end of the message for an untrim without an effect.
-pub(super) fn compaction_advice(restore: Option<&TopicRestore>) -> &'static str {
-    match restore.is_some_and(|restore| restore.topic.config.has_compaction()) {
-        true => "; to undo compaction, first switch it off with `duramenctl stream set --no-compact`",
-        false => "",
-    }
-}
-
-fn cannot_untrim(stream: &StreamRef, time: HybridTime) -> Error {
-    let message = format!(
-        "stream {stream} was deleted after {}, or rolled back past that time, so it can't be untrimmed; restore it under another name",
-        rfc3339(time)
-    );
-    Error::new(Code::InvalidArgument, message)
-}
-
-/// A revert keeps later trims, so an untrim with the revert's time can still undo them.
-fn has_other_lineage(stream: &StreamRef, events: &[Event], live: StreamId, time: HybridTime) -> Error {
-    let Some(reverted) = lineage::reverted_past(events, live, time) else {
-        return cannot_untrim(stream, time);
-    };
-    let message = format!(
-        "stream {stream} was reverted past {}, so it can't be untrimmed as of that time; to undo all trims since the reverted time, use \
-         --as-of {}",
-        rfc3339(time),
-        rfc3339(reverted)
-    );
-    Error::new(Code::InvalidArgument, message)
-}
-
-fn cannot_undo_compaction(stream: &StreamRef, time: HybridTime, readable: Offset) -> Error {
-    let message = format!(
-        "stream {stream} was trimmed to offset {readable} at {}, so that time lacks records that are needed to undo its compaction; use a time before the trim or after its untrim, or restore a copy under another name",
-        rfc3339(time)
-    );
-    Error::new(Code::InvalidArgument, message)
 }
 
 fn deletion_of(events: &[Event], stream: StreamId) -> Option<&Event> {

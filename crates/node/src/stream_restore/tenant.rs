@@ -13,8 +13,9 @@ use duramen_types::{HybridTime, StreamName, listed};
 use tokio::time::Instant;
 
 use super::StreamRestores;
-use super::plan::{Source, check_tenant, name_taken};
+use super::plan::Source;
 use super::planner::{Detail, before_swaps};
+use super::request::{check_tenant, name_taken};
 use crate::query::StreamQuery as _;
 use crate::query::stream::TopicOf;
 use crate::stream_history::NameFilter;
