@@ -1,5 +1,6 @@
 //! Fetch requests: waiting for records in many partitions, and reading them within the request's limits.
 
+mod decision;
 mod gaps;
 mod redirects;
 mod response;
@@ -24,6 +25,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::decision::{Attempt, Cause, Decision, Limits, Partitions, READ_TIMEOUT, decide};
 use self::gaps::Gaps;
 use self::redirects::Redirects;
 use self::response::{Response, Turns};
@@ -36,9 +38,6 @@ use super::{ErrorCode, Isolation, KafkaResult};
 use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 
-const MAX_WAIT: Duration = Duration::from_secs(300);
-/// How long a request waits for records that exist, even if that exceeds its `max_wait`.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a download has ended, a request waits this long for more, because each response costs time for all of its partitions.
 const DOWNLOAD_LINGER: Duration = Duration::from_millis(5);
 
@@ -100,6 +99,19 @@ pub struct Fetched {
     local_records: u64,
     /// The first local partition that got nothing, if the node's own limit was the cause.
     passed_over: Option<StreamKey>,
+}
+
+impl Fetched {
+    fn summary(&self) -> Attempt {
+        Attempt {
+            bytes: self.bytes,
+            cold_bytes: self.cold_bytes,
+            has_error: self.partitions.iter().any(Result::is_err),
+            has_more: self.has_more,
+            is_cold: self.is_cold,
+            has_found_gap: self.has_found_gap,
+        }
+    }
 }
 
 /// A partition with a valid position.
@@ -221,11 +233,7 @@ impl Fetching {
         let view = routing.view();
         let _request = state.catch_up.begin_request();
         let started = Instant::now();
-        let deadline = started + limits.max_wait.min(MAX_WAIT);
-        let cold_deadline = deadline.max(started + READ_TIMEOUT);
-        // A slow client would never get archived records if it lost their blocks in every pause, and local ones ended every request.
-        let patient_until = started + state.catch_up.long_pause().unwrap_or_default().min(READ_TIMEOUT);
-        // The total of the partitions' appended bytes at which the response has `min_bytes`.
+        let rules = Limits::new(limits.max_wait, limits.min_bytes, state.catch_up.long_pause());
         let mut enough = 0;
         let mut cold_reservation = None;
         loop {
@@ -241,46 +249,40 @@ impl Fetching {
             for item in &*items {
                 sources.push(locate(&mut lookup, &mut routing, state, item).await);
             }
-            let is_due = (sources.is_empty() && !has_quiet)
-                || sources.iter().any(Result::is_err)
-                || sources.iter().flatten().any(|source| source.read_replica.is_some())
-                || Instant::now() >= deadline;
-            let appended: u64 = sources.iter().flatten().map(|source| source.found.appended_bytes).sum();
-            let is_patient = Instant::now() < patient_until && sources.iter().all(Result::is_ok);
-            let mut awaits_archive = false;
-            if is_due || appended >= enough {
+            let plan = rules.plan(summarize(&sources, has_quiet), enough, started.elapsed());
+            let mut fetched = None;
+            if plan.should_attempt() {
                 let response =
                     Response::new(self, state, &sources, limits.max_bytes, cold_reservation.take());
-                let fetched = response.fill(quota_bytes, is_patient).await;
-                if fetched.has_found_gap && fetched.bytes == 0 && Instant::now() < cold_deadline {
-                    tokio::task::yield_now().await;
-                    continue;
-                }
-                awaits_archive = fetched.is_cold
-                    && (fetched.bytes == 0 || (is_patient && fetched.cold_bytes == 0))
-                    && fetched.partitions.iter().all(Result::is_ok)
-                    && (is_patient || Instant::now() < cold_deadline);
-                if !awaits_archive {
-                    if is_due || fetched.has_more || fetched.bytes >= limits.min_bytes {
+                fetched = Some(response.fill(quota_bytes, plan.is_patient).await);
+            }
+            let (cause, until) =
+                match decide(&plan, fetched.as_ref().map(Fetched::summary), started.elapsed()) {
+                    Decision::Respond => {
+                        let fetched = fetched.expect("a pass without an attempt never responds");
                         self.note_served(state, &sources, &fetched);
                         return fetched;
                     }
-                    // A commit releases records without an append.
-                    let is_held_back =
-                        sources.iter().flatten().any(|source| source.limit() < source.found.tail);
-                    enough =
-                        if is_held_back { 0 } else { appended + (limits.min_bytes - fetched.bytes) as u64 };
-                }
+                    Decision::Retry => {
+                        tokio::task::yield_now().await;
+                        continue;
+                    }
+                    Decision::Wait(cause, until) => (cause, started + until),
+                };
+            // The attempt's reservations would delay other requests during the wait.
+            drop(fetched);
+            if let Cause::Records { enough: required } = cause {
+                enough = required;
             }
+            let awaits_archive = cause == Cause::Archive;
             let _waiting = if awaits_archive { traced_step!("archive") } else { traced_step!("wait") };
             tokio::select! {
                 biased;
                 () = any_change(&sources), if view.is_live() && !sources.is_empty() => {}
                 Some(()) = OptionFuture::from(watchlist.as_mut().map(|(list, _)| list.changed())) => {}
-                reservation = self.reserve_ready(state, is_patient), if awaits_archive => cold_reservation = reservation,
+                reservation = self.reserve_ready(state, plan.is_patient), if awaits_archive => cold_reservation = reservation,
                 () = downloaded.then(|()| sleep(DOWNLOAD_LINGER)), if awaits_archive => {}
-                () = sleep_until(patient_until), if awaits_archive && is_patient => {}
-                () = sleep_until(if awaits_archive { cold_deadline } else { deadline }) => {}
+                () = sleep_until(until) => {}
             }
         }
     }
@@ -360,6 +362,17 @@ async fn locate<'a>(
         max_bytes: position.max_bytes,
         read_replica,
     })
+}
+
+fn summarize(sources: &[KafkaResult<Source<'_>>], has_quiet: bool) -> Partitions {
+    let valid = || sources.iter().flatten();
+    Partitions {
+        is_empty: sources.is_empty() && !has_quiet,
+        has_error: sources.iter().any(Result::is_err),
+        has_read_replica: valid().any(|source| source.read_replica.is_some()),
+        is_held_back: valid().any(|source| source.limit() < source.found.tail),
+        appended: valid().map(|source| source.found.appended_bytes).sum(),
+    }
 }
 
 /// Waits until one of the partitions has changed since it was found.
