@@ -5,6 +5,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `maintenance` | the periodic jobs |
+//! | `quirks` | the table of workarounds that only some clients get |
 //! | `group_admin` | listing, resetting and deleting groups through the native interfaces |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `any_group` | group membership: its storage and timers |
@@ -30,6 +31,7 @@ pub(crate) mod offsets;
 pub(crate) mod pattern;
 pub(crate) mod position_reset;
 pub(crate) mod produce;
+pub(crate) mod quirks;
 pub(crate) mod restart_watch;
 pub(crate) mod sequence_gate;
 pub(crate) mod sizes;
@@ -53,6 +55,8 @@ pub use self::list_offsets::{FoundOffset, OffsetQuery};
 pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, TopicMetadata};
 pub use self::offsets::{FetchedOffset, OffsetCommit};
 pub use self::produce::{Acks, Produced};
+#[doc(hidden)]
+pub use self::quirks::{Quirk, Quirks};
 pub use self::sizes::LogDirectory;
 pub use self::transactions::listing::{ProducerInfo, TransactionInfo, TransactionList, TransactionPartition};
 pub use self::transactions::{Isolation, ProducerRef, Protocol};

@@ -19,7 +19,7 @@ mod topics;
 mod transaction_admin;
 mod transactions;
 
-use duramen_node::kafka::Session;
+use duramen_node::kafka::{Quirk, Quirks, Session};
 use futures::future::{BoxFuture, ready};
 use kafka_protocol::messages::ApiKey;
 use tracing::Instrument as _;
@@ -53,7 +53,7 @@ async fn dispatch(
     request: Request,
 ) -> Result<Pending, ProtocolError> {
     let client = session.client(&request.client_id);
-    if request.client_id == duramen_types::mirror::COPIER_CLIENT_ID {
+    if Quirks::of_client_id(&request.client_id).has(Quirk::RejectRevertedPositions) {
         client.mark_as_mirror();
     }
     // Each handler is boxed, so that an idle connection doesn't hold the memory of the largest one.

@@ -6,6 +6,7 @@ mod records;
 mod topics;
 mod transactions;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,10 +17,10 @@ use parking_lot::Mutex;
 use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
-use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::fetch::FetchState;
 use crate::kafka::misdirection::Misdirection;
 use crate::kafka::position_reset::PositionReset;
+use crate::kafka::quirks::{ConnectionQuirks, Quirk};
 use crate::kafka::restart_watch::{Checked, Sender};
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::transactions::Confirmations;
@@ -50,14 +51,7 @@ pub struct Session {
     fetches: FetchState,
     confirmations: Mutex<Confirmations>,
     position_reset: Mutex<PositionReset>,
-    needs_epoch_echo: AtomicBool,
-    /// kafka-python would wait five minutes for a read replica that has failed, so only leaders serve it.
-    ignores_rack: AtomicBool,
-    /// librdkafka asks for a partition's offset again only after certain errors, and otherwise stops consuming that partition.
-    is_librdkafka: AtomicBool,
-    /// Sarama and kafka-go ask for all topics before they use any (ADR 60). kafka-go doesn't name itself.
-    needs_topic_list: AtomicBool,
-    commit_epochs: Mutex<CommitEpochs>,
+    quirks: Arc<ConnectionQuirks>,
     checked_after_restart: Checked,
     misdirection: Mutex<Misdirection>,
     /// An unusable time in the client id was logged already.
@@ -77,9 +71,10 @@ impl Guard {
         self.count_call(&tenant)?;
         let [appends, reads, operations] = [Limit::AppendRate, Limit::ReadRate, Limit::OperationRate]
             .map(|limit| Mutex::new(node.access().quotas.throttle(&tenant, limit)));
+        let quirks = Arc::<ConnectionQuirks>::default();
         Ok(Session {
             guard: self.clone(),
-            fetches: node.0.kafka.fetching.connect(tenant.clone()),
+            fetches: node.0.kafka.fetching.connect(tenant.clone(), Arc::clone(&quirks)),
             tenant,
             listener,
             appends,
@@ -88,11 +83,7 @@ impl Guard {
             gate: Default::default(),
             confirmations: Mutex::default(),
             position_reset: Mutex::default(),
-            needs_epoch_echo: AtomicBool::new(false),
-            ignores_rack: AtomicBool::new(false),
-            is_librdkafka: AtomicBool::new(false),
-            needs_topic_list: AtomicBool::new(true),
-            commit_epochs: Mutex::default(),
+            quirks,
             checked_after_restart: Checked::default(),
             misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
@@ -107,14 +98,8 @@ impl Session {
 
     /// Records the name of the client library, from the connection's ApiVersions request.
     pub fn set_software(&self, name: &str) {
-        *self.commit_epochs.lock() = CommitEpochs::of_software(name);
-        let is_librdkafka = name == "librdkafka" || name.starts_with("confluent-kafka-");
-        self.is_librdkafka.store(is_librdkafka, Ordering::Relaxed);
-        self.needs_topic_list.store(name.is_empty() || name == "sarama", Ordering::Relaxed);
-        if name == "kafka-python" {
+        if self.quirks.set_software(name).has(Quirk::PositionReset) {
             *self.position_reset.lock() = PositionReset::NotDue;
-            self.needs_epoch_echo.store(true, Ordering::Relaxed);
-            self.ignores_rack.store(true, Ordering::Relaxed);
         }
     }
 

@@ -5,6 +5,7 @@
 
 use duramen_types::Offset;
 
+use super::quirks::{ConnectionQuirks, Quirk};
 use crate::topics::lookup::Located;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -16,11 +17,8 @@ pub(crate) enum CommitEpochs {
 }
 
 impl CommitEpochs {
-    /// `name` is the library's name in its ApiVersions request.
-    pub(crate) fn of_software(name: &str) -> Self {
-        let is_exact = matches!(name, "apache-kafka-java" | "librdkafka" | "kafka-python")
-            || name.starts_with("confluent-kafka-");
-        if is_exact { Self::Exact } else { Self::MayRepeat }
+    pub(crate) fn of(quirks: &ConnectionQuirks) -> Self {
+        if quirks.has(Quirk::ExactCommitEpochs) { Self::Exact } else { Self::MayRepeat }
     }
 
     /// The highest offset that the client may commit with `epoch`.

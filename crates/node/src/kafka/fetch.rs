@@ -12,7 +12,6 @@ mod watchlist;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +33,7 @@ use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
 use self::sessions::{Session, Sessions};
 use self::watchlist::{Resolve, Watchlist};
+use super::quirks::{ConnectionQuirks, Quirk};
 use super::{ErrorCode, Isolation, KafkaResult};
 use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
@@ -169,10 +169,7 @@ pub(crate) struct FetchState {
     prefetch: PrefetchClient,
     turns: Mutex<Turns>,
     gaps: Gaps,
-    /// The consumer stays before a gap until a record follows it, instead of getting an abort marker.
-    pub(crate) waits_at_gaps: AtomicBool,
-    /// The consumer is a mirror, which must learn of reverts.
-    pub(crate) is_mirror: AtomicBool,
+    quirks: Arc<ConnectionQuirks>,
     redirects: Redirects,
     /// A request takes it out, so a request that fails or is cancelled ends it.
     pub(crate) session: Mutex<Option<Session>>,
@@ -200,14 +197,13 @@ impl Fetching {
         }
     }
 
-    pub(crate) fn connect(&self, tenant: TenantName) -> FetchState {
+    pub(crate) fn connect(&self, tenant: TenantName, quirks: Arc<ConnectionQuirks>) -> FetchState {
         FetchState {
             catch_up: self.catch_ups.connect(tenant),
             prefetch: self.prefetches.connect(),
             turns: Mutex::default(),
             gaps: Gaps::default(),
-            waits_at_gaps: AtomicBool::default(),
-            is_mirror: AtomicBool::default(),
+            quirks,
             redirects: Redirects::default(),
             session: Mutex::default(),
         }
@@ -341,7 +337,7 @@ async fn locate<'a>(
         return Err(ErrorCode::OffsetOutOfRange.into());
     }
     let has_read_reverted = |gap: &Range<Offset>| gap.start.max(found.first) < from && from < gap.end;
-    if state.is_mirror.load(Ordering::Relaxed)
+    if state.quirks.has(Quirk::RejectRevertedPositions)
         && found.layout.reverted().ranges().iter().any(has_read_reverted)
     {
         return Err(ErrorCode::RecordsReverted.into());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duramen_node::kafka::{
     Acks, Client, ErrorCode, FetchLimits, FetchPosition, FetchSession, Isolation, KafkaError, OffsetQuery,
-    TopicPartition,
+    Quirk, Quirks, TopicPartition,
 };
 use duramen_types::Offset;
 use kafka_protocol::messages::list_offsets_response::{
@@ -135,18 +135,10 @@ pub(super) async fn fetch(
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
     let limits =
         FetchLimits { max_wait, min_bytes: size(request.min_bytes), max_bytes: size(request.max_bytes) };
-    // kafka-python 2.0.2 sends such requests, and passes control batches to the application.
-    client.set_waits_at_gaps(cx.version <= 4 && request.isolation_level == 0);
+    let isolation = isolation(request.isolation_level != 0);
+    client.set_waits_at_gaps(Quirks::of_fetch(cx.version, isolation).has(Quirk::WaitAtGaps));
     let session = session_of(&request);
-    let mut fetched = client
-        .fetch_for_rack(
-            &request.rack_id,
-            isolation(request.isolation_level != 0),
-            &session,
-            positions,
-            limits,
-        )
-        .await;
+    let mut fetched = client.fetch_for_rack(&request.rack_id, isolation, &session, positions, limits).await;
     if let (FetchSession::Continue { .. }, Err(error)) = (&session, &fetched) {
         // The client then sends a full request, whose partitions get any other error.
         let code = if error.code == ErrorCode::InvalidFetchSessionEpoch {

@@ -1,7 +1,6 @@
 //! Consumer groups and their offsets. A token that is limited to some streams may use a group only if it covers all of the group's topics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_state::Selection;
@@ -9,12 +8,13 @@ use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, StreamName};
 
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
+use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::coordinator::{GroupKey, OpenGroup};
 use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
 use crate::kafka::restart_watch::Sender;
 use crate::kafka::{
     Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, Isolation, JoinOutcome,
-    JoinRequest, KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest,
+    JoinRequest, KafkaError, KafkaResult, MemberRef, OffsetCommit, Quirk, SyncRequest,
 };
 use crate::topics::consumers::subscribed_topics;
 use crate::topics::excerpts::Freshness;
@@ -158,7 +158,7 @@ impl Client<'_> {
             let member = (group.key.id.clone(), member.id.to_owned());
             Box::pin(watch.check_commit(&self.sender(), member, &claims)).await?;
         }
-        let epochs = *self.session.commit_epochs.lock();
+        let epochs = CommitEpochs::of(&self.session.quirks);
         self.observe(self.kafka().offsets.commit(&view, &group, member, items, epochs).await)
     }
 
@@ -203,7 +203,7 @@ impl Client<'_> {
         let is_loading =
             result.as_ref().is_err_and(|error| error.code == ErrorCode::CoordinatorLoadInProgress);
         let needs_unstable =
-            isolation == Isolation::ReadCommitted && self.session.is_librdkafka.load(Ordering::Relaxed);
+            isolation == Isolation::ReadCommitted && self.session.quirks.has(Quirk::UnstableWhileLoading);
         let Some(wanted) = wanted.filter(|_| is_loading && needs_unstable) else { return result };
         let mut offsets = Offsets::new();
         for named in wanted {
@@ -226,7 +226,7 @@ impl Client<'_> {
         }
         // Only librdkafka can start some partitions while it asks again for the others. It has done so since it sends version 9.
         let may_postpone =
-            view.is_live() && member.is_some() && self.session.is_librdkafka.load(Ordering::Relaxed);
+            view.is_live() && member.is_some() && self.session.quirks.has(Quirk::PostponeOffsets);
         let mut offsets = Offsets::new();
         let mut allowed = Vec::new();
         let mut has_postponed = false;

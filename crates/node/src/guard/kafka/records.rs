@@ -1,7 +1,5 @@
 //! Producing and fetching.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use duramen_types::ProducerId;
 use futures::future::BoxFuture;
@@ -11,7 +9,7 @@ use crate::guard::records::MIN_CHARGED_BYTES;
 use crate::kafka::fetch::Routing;
 use crate::kafka::{
     Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Isolation, Kafka,
-    KafkaError, KafkaResult, OffsetQuery, Produced, Protocol, epoch_echo, list_offsets,
+    KafkaError, KafkaResult, OffsetQuery, Produced, Protocol, Quirk, epoch_echo, list_offsets,
 };
 use crate::topics::lookup::Items;
 
@@ -83,9 +81,9 @@ impl Client<'_> {
         let state = &self.session.fetches;
         let previous = state.session.lock().take();
         let view = self.view().await?;
-        let rack = if self.session.ignores_rack.load(Ordering::Relaxed) { "" } else { rack };
+        let rack = if self.session.quirks.has(Quirk::IgnoreRack) { "" } else { rack };
         let routing = Routing::new(directory, &view, isolation, rack, self.session.listener.is_external);
-        let needs_epoch_echo = self.session.needs_epoch_echo.load(Ordering::Relaxed);
+        let needs_epoch_echo = self.session.quirks.has(Quirk::EpochEcho);
         let named = positions.iter().map(|(named, position)| (named.topic, named.index, *position));
         let mut session = match request {
             _ if view.is_live() && !needs_epoch_echo => fetching.sessions.apply(previous, request, named)?,
@@ -123,12 +121,12 @@ impl Client<'_> {
 
     /// Says whether the consumer may take a control batch for a record. If so, it gets none for a gap at the end of a partition.
     pub fn set_waits_at_gaps(&self, waits: bool) {
-        self.session.fetches.waits_at_gaps.store(waits, Ordering::Relaxed);
+        self.session.quirks.set(Quirk::WaitAtGaps, waits);
     }
 
     /// Makes the connection's fetches fail at a position within a revert's gap.
     pub fn mark_as_mirror(&self) {
-        self.session.fetches.is_mirror.store(true, Ordering::Relaxed);
+        self.session.quirks.set(Quirk::RejectRevertedPositions, true);
     }
 
     async fn check_after_restart(&self, positions: &Items<(FetchPosition, i32)>) -> KafkaResult<()> {

@@ -1,7 +1,6 @@
 //! Metadata, and the administration of topics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 use duramen_api::StreamRef;
 use duramen_types::{Offset, StreamName};
@@ -10,8 +9,8 @@ use uuid::Uuid;
 use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
 use crate::kafka::metadata::{SYNC_TIMEOUT, broker_id};
 use crate::kafka::{
-    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo,
-    TopicMetadata, sizes,
+    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, Quirk, Quirks, SettingChange,
+    TopicChange, TopicInfo, TopicMetadata, sizes,
 };
 use crate::query::ShardQuery as _;
 use crate::query::topic::TopicNames;
@@ -21,8 +20,6 @@ use crate::topics::past::View;
 
 /// The most topics that one metadata request creates. The client asks again for the others.
 const MAX_AUTO_CREATIONS: usize = 100;
-/// A mirror doesn't name its software, and would take a topic that a list omits for deleted.
-const MIRROR_CLIENT_ID: &str = "duramen-mirror";
 
 fn entry(action: &'static str, topic: &str, details: impl IntoIterator<Item = String>) -> Entry {
     let detail = details.into_iter().take(50).reduce(|all, next| format!("{all} {next}"));
@@ -57,7 +54,9 @@ impl Client<'_> {
     /// say that the list is incomplete. It is `None` for all other clients.
     #[doc(hidden)]
     pub async fn list_some_topics(&self) -> Option<BTreeMap<Uuid, StreamName>> {
-        if !self.session.needs_topic_list.load(Ordering::Relaxed) || self.id.starts_with(MIRROR_CLIENT_ID) {
+        if !self.session.quirks.has(Quirk::IncompleteTopicList)
+            || Quirks::of_client_id(self.id).has(Quirk::CompleteTopicListOnly)
+        {
             return None;
         }
         self.view().await.ok().filter(View::is_live)?;

@@ -7,6 +7,7 @@ use duramen_types::transaction::{ProducerEpoch, TransactionalId};
 use duramen_types::{FeatureLevel, StreamName};
 
 use super::{Admin, Append, Client, Entry, Read, Right, TopicPartition};
+use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::pattern::Pattern;
 use crate::kafka::transactions::{Request, Writer, listing};
 use crate::kafka::{
@@ -152,7 +153,7 @@ impl Client<'_> {
         let writer = self.writer(claimed.transactional_id, claimed.protocol)?;
         let (_, group) = self.group(&[Read], group).await?;
         let items = self.items(&[Read], offsets);
-        let epochs = *self.session.commit_epochs.lock();
+        let epochs = CommitEpochs::of(&self.session.quirks);
         self.kafka().offsets.commit_pending(&group, member, items, epochs, &writer, claimed.producer).await
     }
 

@@ -1,7 +1,5 @@
 //! Fills one fetch response with local records, and with the archived records that are ready.
 
-use std::sync::atomic::Ordering;
-
 use bytes::{Bytes, BytesMut};
 use duramen_state::EpochHistory;
 use duramen_types::batch::Shape;
@@ -11,7 +9,7 @@ use tokio::time::Instant;
 
 use super::send_budget::MAX_RESPONSE_BYTES;
 use super::{FetchState, Fetched, FetchedPartition, Fetching, READ_TIMEOUT, Source};
-use crate::kafka::{Isolation, KafkaResult};
+use crate::kafka::{Isolation, KafkaResult, Quirk};
 use crate::read::{AbortFilter, Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Room, StreamKey};
 
 /// After a smaller response, the next one is read too quickly to gain from a prefetch.
@@ -259,7 +257,7 @@ impl<'a> Response<'a> {
     fn add(&mut self, position: usize, source: &Source<'_>, mut records: Records<'_>) {
         // No later record would take the consumer's position across this gap.
         if let Some(end) = records.gap_end.filter(|end| *end >= source.limit())
-            && !self.state.waits_at_gaps.load(Ordering::Relaxed)
+            && !self.state.quirks.has(Quirk::WaitAtGaps)
         {
             records.last_hidden = end.previous();
         }
