@@ -5,6 +5,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `maintenance` | the periodic jobs |
+//! | `connection` | a connection's state, and the context of a request |
 //! | `quirks` | the table of workarounds that only some clients get |
 //! | `group_admin` | listing, resetting and deleting groups through the native interfaces |
 //! | `offsets` | committed offsets, which are cursors |
@@ -17,21 +18,22 @@
 
 mod any_group;
 pub(crate) mod commit_epochs;
+pub(crate) mod connection;
 mod consumer_group;
 pub(crate) mod coordinator;
-pub(crate) mod epoch_echo;
+mod epoch_echo;
 pub(crate) mod fetch;
 pub(crate) mod group;
 mod group_admin;
 pub(crate) mod list_offsets;
 pub(crate) mod maintenance;
 pub(crate) mod metadata;
-pub(crate) mod misdirection;
+mod misdirection;
 pub(crate) mod offsets;
 pub(crate) mod pattern;
 pub(crate) mod position_reset;
 pub(crate) mod produce;
-pub(crate) mod quirks;
+mod quirks;
 pub(crate) mod restart_watch;
 pub(crate) mod sequence_gate;
 pub(crate) mod sizes;
@@ -43,6 +45,7 @@ use std::sync::Arc;
 
 use duramen_config::Config;
 
+pub use self::connection::TopicPartition;
 pub use self::consumer_group::{ConsumerGroupDescription, ConsumerHeartbeat, HeartbeatReply};
 pub use self::coordinator::GroupSummary;
 pub use self::fetch::{FetchLimits, FetchPosition, FetchSession, Fetched, FetchedPartition};
@@ -61,7 +64,7 @@ pub use self::sizes::LogDirectory;
 pub use self::transactions::listing::{ProducerInfo, TransactionInfo, TransactionList, TransactionPartition};
 pub use self::transactions::{Isolation, ProducerRef, Protocol};
 // Only the released paths of these items are here. No module below this one uses the guard.
-pub use crate::guard::kafka::{Client, Session, TopicPartition};
+pub use crate::guard::kafka::{Client, Session};
 pub use crate::topics::{
     ErrorCode, KafkaError, KafkaResult, NewTopic, Setting, SettingChange, SettingType, TopicChange, TopicInfo,
 };

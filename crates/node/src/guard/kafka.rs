@@ -6,7 +6,6 @@ mod records;
 mod topics;
 mod transactions;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -17,26 +16,15 @@ use parking_lot::Mutex;
 use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
 use crate::access_control::Throttle;
-use crate::kafka::fetch::FetchState;
-use crate::kafka::misdirection::Misdirection;
-use crate::kafka::position_reset::PositionReset;
-use crate::kafka::quirks::{ConnectionQuirks, Quirk};
-use crate::kafka::restart_watch::{Checked, Sender};
+use crate::kafka::connection::{Connection, Requester};
 use crate::kafka::sequence_gate::SequenceGate;
 use crate::kafka::transactions::Confirmations;
-use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener};
+use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener, TopicPartition};
 use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
 use crate::topics::past::{View, requested_time};
 
 /// Any of these rights allows a client to see that a topic exists.
 const ANY_RIGHT: &[Right] = &[Read, Append, Admin];
-
-/// A partition as a client names it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TopicPartition<'a> {
-    pub topic: &'a str,
-    pub index: i32,
-}
 
 /// An authenticated Kafka connection. It counts as one open call of its tenant.
 #[derive(Debug)]
@@ -48,12 +36,8 @@ pub struct Session {
     reads: Mutex<Throttle>,
     operations: Mutex<Throttle>,
     gate: tokio::sync::Mutex<SequenceGate>,
-    fetches: FetchState,
     confirmations: Mutex<Confirmations>,
-    position_reset: Mutex<PositionReset>,
-    quirks: Arc<ConnectionQuirks>,
-    checked_after_restart: Checked,
-    misdirection: Mutex<Misdirection>,
+    connection: Connection,
     /// An unusable time in the client id was logged already.
     has_warned: AtomicBool,
 }
@@ -71,10 +55,9 @@ impl Guard {
         self.count_call(&tenant)?;
         let [appends, reads, operations] = [Limit::AppendRate, Limit::ReadRate, Limit::OperationRate]
             .map(|limit| Mutex::new(node.access().quotas.throttle(&tenant, limit)));
-        let quirks = Arc::<ConnectionQuirks>::default();
         Ok(Session {
             guard: self.clone(),
-            fetches: node.0.kafka.fetching.connect(tenant.clone(), Arc::clone(&quirks)),
+            connection: Connection::new(&node.0.kafka, tenant.clone()),
             tenant,
             listener,
             appends,
@@ -82,10 +65,6 @@ impl Guard {
             operations,
             gate: Default::default(),
             confirmations: Mutex::default(),
-            position_reset: Mutex::default(),
-            quirks,
-            checked_after_restart: Checked::default(),
-            misdirection: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
     }
@@ -98,9 +77,7 @@ impl Session {
 
     /// Records the name of the client library, from the connection's ApiVersions request.
     pub fn set_software(&self, name: &str) {
-        if self.quirks.set_software(name).has(Quirk::PositionReset) {
-            *self.position_reset.lock() = PositionReset::NotDue;
-        }
+        self.connection.set_software(name);
     }
 
     /// The interface for one request, whose client id may select a point in time.
@@ -130,7 +107,7 @@ impl Session {
 
     /// Whether the connection must be closed because the client takes this node for another broker.
     pub fn is_misdirected(&self) -> bool {
-        self.misdirection.lock().is_persistent()
+        self.connection.is_misdirected()
     }
 
     /// Whether the connection must be closed: it has too many failed producers, or this node is cut off and clients must ask another.
@@ -161,10 +138,14 @@ impl Client<'_> {
         &self.session.guard.node().0.kafka
     }
 
-    /// The client id and the host, as they are stored for a group's member.
-    fn sender(&self) -> Sender {
-        let host = format!("/{}", self.session.guard.0.caller.from.ip().to_canonical());
-        Sender { client_id: format!("{:.250}", self.id), host }
+    fn requester(&self) -> Requester<'_> {
+        Requester {
+            kafka: self.kafka(),
+            connection: &self.session.connection,
+            client_id: self.id,
+            address: self.session.guard.0.caller.from.ip(),
+            is_live: matches!(self.as_of, Ok(None)),
+        }
     }
 
     async fn view(&self) -> KafkaResult<View> {
@@ -226,25 +207,8 @@ impl Client<'_> {
     /// Like [`Self::items`], for a request that must be sent to the leader of its partitions.
     fn led_items<T>(&self, rights: &[Right], items: Vec<(TopicPartition<'_>, T)>) -> Items<T> {
         let items = self.items(rights, items);
-        self.note_destination(self.have_other_leaders(&items));
+        self.requester().note_request_to_leader(&items);
         items
-    }
-
-    /// Whether there are partitions, and other nodes lead all of them.
-    fn have_other_leaders<T>(&self, items: &Items<T>) -> bool {
-        let directory = &self.kafka().directory;
-        let mut partitions = items.iter().flatten().peekable();
-        partitions.peek().is_some()
-            && partitions.all(|(partition, _)| directory.has_other_leader(directory.shard(&partition.stream)))
-    }
-
-    /// Notes whether the request should have gone to other nodes.
-    fn note_destination(&self, is_for_others: bool) {
-        // Any node serves the past.
-        match is_for_others && matches!(self.as_of, Ok(None)) {
-            true => self.session.misdirection.lock().record(self.kafka().directory.local.uptime()),
-            false => self.session.misdirection.lock().reset(),
-        }
     }
 
     fn charge(&self, throttle: &Mutex<Throttle>, amount: u64) {

@@ -3,6 +3,7 @@
 mod decision;
 mod gaps;
 mod redirects;
+mod request;
 mod response;
 mod routing;
 mod send_budget;
@@ -27,8 +28,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::decision::{Attempt, Cause, Decision, Limits, Partitions, READ_TIMEOUT, decide};
 use self::gaps::Gaps;
 use self::redirects::Redirects;
+pub(crate) use self::request::FetchRequest;
 use self::response::{Response, Turns};
-pub(crate) use self::routing::Routing;
+use self::routing::Routing;
 use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
 use self::sessions::{Session, Sessions};
@@ -172,7 +174,7 @@ pub(crate) struct FetchState {
     quirks: Arc<ConnectionQuirks>,
     redirects: Redirects,
     /// A request takes it out, so a request that fails or is cancelled ends it.
-    pub(crate) session: Mutex<Option<Session>>,
+    session: Mutex<Option<Session>>,
 }
 
 #[derive(Debug)]
@@ -181,7 +183,7 @@ pub(crate) struct Fetching {
     reads: Arc<Reads>,
     pub(crate) catch_ups: Arc<CatchUps>,
     pub(super) prefetches: Prefetches,
-    pub(crate) sessions: Sessions,
+    sessions: Sessions,
     budget: SendBudget,
 }
 
@@ -197,7 +199,7 @@ impl Fetching {
         }
     }
 
-    pub(crate) fn connect(&self, tenant: TenantName, quirks: Arc<ConnectionQuirks>) -> FetchState {
+    pub(super) fn connect(&self, tenant: TenantName, quirks: Arc<ConnectionQuirks>) -> FetchState {
         FetchState {
             catch_up: self.catch_ups.connect(tenant),
             prefetch: self.prefetches.connect(),
@@ -217,7 +219,7 @@ impl Fetching {
     /// Responds when there are `min_bytes` of records, when a partition has an error or a read replica, or after `max_wait`. It holds
     /// nothing of the send budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`. `quota_bytes`
     /// limits the response too.
-    pub(crate) async fn fetch(
+    async fn fetch(
         &self,
         state: &FetchState,
         mut routing: Routing<'_>,

@@ -40,7 +40,7 @@ impl Client<'_> {
         let may_read = |topic: &_| self.session.guard.may_list(tenant, topic);
         self.kafka().matcher.resolve(&view, tenant, &mut subscription, freshness, may_read).await?;
         let added = subscription.topics.keys().filter(|topic| !known.contains_key(*topic)).cloned().collect();
-        group.consumer_heartbeat(request, subscription, added, self.sender()).await
+        group.consumer_heartbeat(request, subscription, added, self.requester().sender()).await
     }
 
     /// Fails with [`ErrorCode::GroupIdNotFound`] unless the group has members of this protocol. Clients then ask for a classic group.

@@ -65,9 +65,7 @@ impl Client<'_> {
     ) -> KafkaResult<(View, OpenGroup<'_>)> {
         let id = self.group_id(rights, name)?;
         if !on_any_node {
-            self.note_destination(
-                self.kafka().directory.has_other_leader(self.kafka().coordinator.shard(&id)),
-            );
+            self.requester().note_request_to_coordinator(self.kafka().coordinator.shard(&id));
         }
         let view = self.view().await.map_err(of_group)?;
         let group = self.kafka().coordinator.open(GroupKey { id, as_of: self.as_of.clone()? });
@@ -97,12 +95,12 @@ impl Client<'_> {
         let (_, group) = self.group(&[Read], name).await?;
         self.check_covers(&subscribed_topics(&request.protocol_type, [&request.member]))?;
         self.count_operation().await;
-        Sender { client_id: request.member.client_id, host: request.member.host } = self.sender();
+        Sender { client_id: request.member.client_id, host: request.member.host } = self.requester().sender();
         self.observe(group.join(request).await)
     }
 
     fn observe<T>(&self, result: KafkaResult<T>) -> KafkaResult<T> {
-        self.session.position_reset.lock().observe(&result);
+        self.session.connection.position_reset.lock().observe(&result);
         result
     }
 
@@ -115,11 +113,13 @@ impl Client<'_> {
     ) -> KafkaResult<Assigned> {
         let (_, group) = self.group(&[Read], name).await?;
         let mut assigned = self.observe(group.sync(member, request).await)?;
-        if assigned.protocol_type == "consumer" && *self.session.position_reset.lock() == PositionReset::Due {
+        if assigned.protocol_type == "consumer"
+            && *self.session.connection.position_reset.lock() == PositionReset::Due
+        {
             group.step(|group, now| group.leave(member.id, member.instance, now)).await??;
             assigned.assignment = EMPTY_ASSIGNMENT;
         }
-        self.session.position_reset.lock().assigned();
+        self.session.connection.position_reset.lock().assigned();
         Ok(assigned)
     }
 
@@ -156,9 +156,9 @@ impl Client<'_> {
                 items.iter().flatten().map(|(partition, commit)| (&partition.stream, commit.offset)),
             );
             let member = (group.key.id.clone(), member.id.to_owned());
-            Box::pin(watch.check_commit(&self.sender(), member, &claims)).await?;
+            Box::pin(watch.check_commit(&self.requester().sender(), member, &claims)).await?;
         }
-        let epochs = CommitEpochs::of(&self.session.quirks);
+        let epochs = CommitEpochs::of(&self.session.connection.quirks);
         self.observe(self.kafka().offsets.commit(&view, &group, member, items, epochs).await)
     }
 
@@ -202,8 +202,8 @@ impl Client<'_> {
         let result = self.read_offsets(name, member, wanted.as_ref(), isolation).await;
         let is_loading =
             result.as_ref().is_err_and(|error| error.code == ErrorCode::CoordinatorLoadInProgress);
-        let needs_unstable =
-            isolation == Isolation::ReadCommitted && self.session.quirks.has(Quirk::UnstableWhileLoading);
+        let needs_unstable = isolation == Isolation::ReadCommitted
+            && self.session.connection.quirks.has(Quirk::UnstableWhileLoading);
         let Some(wanted) = wanted.filter(|_| is_loading && needs_unstable) else { return result };
         let mut offsets = Offsets::new();
         for named in wanted {
@@ -226,7 +226,7 @@ impl Client<'_> {
         }
         // Only librdkafka can start some partitions while it asks again for the others. It has done so since it sends version 9.
         let may_postpone =
-            view.is_live() && member.is_some() && self.session.quirks.has(Quirk::PostponeOffsets);
+            view.is_live() && member.is_some() && self.session.connection.quirks.has(Quirk::PostponeOffsets);
         let mut offsets = Offsets::new();
         let mut allowed = Vec::new();
         let mut has_postponed = false;
@@ -258,7 +258,7 @@ impl Client<'_> {
             }
         }
         let resume_points = &self.kafka().restart_watch.resume_points;
-        resume_points.expect_resets(&group.key.id, &self.sender(), unusable.into_iter());
+        resume_points.expect_resets(&group.key.id, &self.requester().sender(), unusable.into_iter());
         Ok(offsets)
     }
 

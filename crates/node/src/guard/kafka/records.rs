@@ -6,12 +6,11 @@ use futures::future::BoxFuture;
 
 use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
-use crate::kafka::fetch::Routing;
+use crate::kafka::fetch::FetchRequest;
 use crate::kafka::{
-    Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Isolation, Kafka,
-    KafkaError, KafkaResult, OffsetQuery, Produced, Protocol, Quirk, epoch_echo, list_offsets,
+    Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Isolation, KafkaError,
+    KafkaResult, OffsetQuery, Produced, Protocol, Quirk, list_offsets,
 };
-use crate::topics::lookup::Items;
 
 impl Client<'_> {
     /// Allocates the id of an idempotent producer, whose epoch is 0.
@@ -77,68 +76,30 @@ impl Client<'_> {
         positions: Vec<(TopicPartition<'_>, (FetchPosition, i32))>,
         limits: FetchLimits,
     ) -> KafkaResult<Fetched> {
-        let Kafka { fetching, directory, .. } = self.kafka();
-        let state = &self.session.fetches;
-        let previous = state.session.lock().take();
-        let view = self.view().await?;
-        let rack = if self.session.quirks.has(Quirk::IgnoreRack) { "" } else { rack };
-        let routing = Routing::new(directory, &view, isolation, rack, self.session.listener.is_external);
-        let needs_epoch_echo = self.session.quirks.has(Quirk::EpochEcho);
-        let named = positions.iter().map(|(named, position)| (named.topic, named.index, *position));
-        let mut session = match request {
-            _ if view.is_live() && !needs_epoch_echo => fetching.sessions.apply(previous, request, named)?,
-            FetchSession::Continue { .. } => return Err(ErrorCode::FetchSessionIdNotFound.into()),
-            FetchSession::None | FetchSession::Begin => None,
-        };
-        let resolve = |topic: &str, index| self.partition(&[Read], TopicPartition { topic, index });
-        let mut watchlist = session.as_mut().map(|session| &mut session.watchlist);
-        let mut items = match &mut watchlist {
-            Some(watchlist) => watchlist.select(directory, &routing, &resolve),
-            None => self.items(&[Read], positions),
-        };
-        // This node serves the quiet partitions.
-        let has_quiet = watchlist.as_ref().is_some_and(|watchlist| watchlist.has_quiet_partitions());
-        let is_for_others = !has_quiet && !routing.allows_followers() && self.have_other_leaders(&items);
-        self.note_destination(is_for_others || routing.may_be_misdirected(&items));
-        if view.is_live() && self.kafka().restart_watch.is_active() {
-            Box::pin(self.check_after_restart(&items)).await?;
-        }
-        wait_for(&self.session.reads).await;
-        // A response that takes minutes to pay for would make the next request time out.
-        let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
-        let quota_bytes = rate.unwrap_or(usize::MAX);
-        let watchlist = watchlist.map(|watchlist| (watchlist, &resolve as _));
-        let mut fetched = fetching.fetch(state, routing, &mut items, watchlist, limits, quota_bytes).await;
-        if let Some(mut session) = session {
-            session.finish(directory, &items, &mut fetched);
-            *state.session.lock() = Some(session);
-        } else if needs_epoch_echo {
-            epoch_echo::add_empty_batches(&mut fetched, &items);
-        }
+        let is_external = self.session.listener.is_external;
+        let request = FetchRequest { rack, is_external, isolation, session: request, positions, limits };
+        let authorize = |named: TopicPartition<'_>| self.partition(&[Read], named);
+        let fetched = request.serve(self.requester(), self.view(), &authorize, self.read_quota()).await?;
         self.charge(&self.session.reads, fetched.bytes as u64);
         Ok(fetched)
     }
 
+    /// Waits until the connection's earlier fetches are paid for, and returns the most bytes for the next response.
+    async fn read_quota(&self) -> usize {
+        wait_for(&self.session.reads).await;
+        // A response that takes minutes to pay for would make the next request time out.
+        let rate = self.session.reads.lock().rate().and_then(|rate| usize::try_from(rate).ok());
+        rate.unwrap_or(usize::MAX)
+    }
+
     /// Says whether the consumer may take a control batch for a record. If so, it gets none for a gap at the end of a partition.
     pub fn set_waits_at_gaps(&self, waits: bool) {
-        self.session.quirks.set(Quirk::WaitAtGaps, waits);
+        self.session.connection.quirks.set(Quirk::WaitAtGaps, waits);
     }
 
     /// Makes the connection's fetches fail at a position within a revert's gap.
     pub fn mark_as_mirror(&self) {
-        self.session.quirks.set(Quirk::RejectRevertedPositions, true);
-    }
-
-    async fn check_after_restart(&self, positions: &Items<(FetchPosition, i32)>) -> KafkaResult<()> {
-        let claims = Vec::from_iter(
-            positions.iter().flatten().map(|(partition, (position, _))| (&partition.stream, position.offset)),
-        );
-        let checked = self
-            .kafka()
-            .restart_watch
-            .check_fetch(&self.sender(), &self.session.checked_after_restart, &claims)
-            .await;
-        checked.map_err(|error| error.recoded(ErrorCode::NotLeaderOrFollower))
+        self.session.connection.quirks.set(Quirk::RejectRevertedPositions, true);
     }
 
     /// Each query comes with the leader epoch that the client assumes, or -1.
@@ -172,7 +133,7 @@ impl Client<'_> {
         }
         let restart_watch = &self.kafka().restart_watch;
         let resume_points = &restart_watch.resume_points;
-        let sender = self.sender();
+        let sender = self.requester().sender();
         let mut requested = Vec::new();
         for search in &mut searches {
             requested.push(search.as_mut().ok().filter(|_| view.is_live()).map(|(name, _, query)| {

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
 use crate::kafka::metadata::{SYNC_TIMEOUT, broker_id};
 use crate::kafka::{
-    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, Quirk, Quirks, SettingChange,
-    TopicChange, TopicInfo, TopicMetadata, sizes,
+    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo,
+    TopicMetadata, sizes,
 };
 use crate::query::ShardQuery as _;
 use crate::query::topic::TopicNames;
@@ -54,9 +54,7 @@ impl Client<'_> {
     /// say that the list is incomplete. It is `None` for all other clients.
     #[doc(hidden)]
     pub async fn list_some_topics(&self) -> Option<BTreeMap<Uuid, StreamName>> {
-        if !self.session.quirks.has(Quirk::IncompleteTopicList)
-            || Quirks::of_client_id(self.id).has(Quirk::CompleteTopicListOnly)
-        {
+        if !self.requester().accepts_incomplete_topic_list() {
             return None;
         }
         self.view().await.ok().filter(View::is_live)?;

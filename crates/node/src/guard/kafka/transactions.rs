@@ -53,7 +53,7 @@ impl Client<'_> {
     fn coordinated_id(&self, name: &str) -> KafkaResult<TransactionalId> {
         let id = self.transactional_id(&[Append], name)?;
         let shard = self.kafka().transactions.coordinator.shard(&id);
-        self.note_destination(self.kafka().directory.has_other_leader(shard));
+        self.requester().note_request_to_coordinator(shard);
         // The shards reach a new level one by one.
         if shard.view.level() < FeatureLevel::TRANSACTIONS {
             Err(ErrorCode::NotCoordinator.into())
@@ -153,7 +153,7 @@ impl Client<'_> {
         let writer = self.writer(claimed.transactional_id, claimed.protocol)?;
         let (_, group) = self.group(&[Read], group).await?;
         let items = self.items(&[Read], offsets);
-        let epochs = CommitEpochs::of(&self.session.quirks);
+        let epochs = CommitEpochs::of(&self.session.connection.quirks);
         self.kafka().offsets.commit_pending(&group, member, items, epochs, &writer, claimed.producer).await
     }
 
