@@ -79,6 +79,7 @@ use crate::topics::past::PastViews;
 #[derive(Debug)]
 pub(crate) struct Kafka {
     pub(crate) directory: Arc<Directory>,
+    reads: Arc<Reads>,
     pub(crate) past: Arc<PastViews>,
     pub(crate) topics: Arc<Topics>,
     pub(crate) producing: produce::Producing,
@@ -128,9 +129,10 @@ impl Kafka {
             producing: produce::Producing::new(directory.clone(), appends),
             fetching: fetch::Fetching::new(
                 directory.clone(),
-                reads,
+                reads.clone(),
                 usize::try_from(config.archive.read_ahead.as_u64()).unwrap_or(usize::MAX),
             ),
+            reads,
             offsets,
             restart_watch: restart_watch::RestartWatch::new(directory.local.clone(), coordinator.clone()),
             coordinator,

@@ -12,9 +12,12 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, timeout_at};
 
-use super::KafkaResult;
+use super::connection::Requester;
+use super::restart_watch::{RestartWatch, Sender};
+use super::{Isolation, Kafka, KafkaResult};
 use crate::read::Reads;
-use crate::topics::lookup::Located;
+use crate::topics::lookup::{Items, Located};
+use crate::topics::past::View;
 
 /// A search in the archive takes several round trips, so those of one request overlap.
 const MAX_CONCURRENT_SEARCHES: usize = 16;
@@ -48,10 +51,91 @@ pub struct FoundOffset {
 
 type Search = KafkaResult<(StreamRef, Located, OffsetQuery)>;
 
+/// The sender and the partition of a search, with the query that the client has sent. A search that has already failed has none.
+type Original = Option<((Sender, StreamRef), OffsetQuery)>;
+
+/// Returns one result for each query, in order. A query comes with the leader epoch that the client assumes, or -1.
+pub(crate) async fn serve(
+    requester: Requester<'_>,
+    view: &View,
+    isolation: Isolation,
+    queries: Items<(i32, OffsetQuery)>,
+) -> Vec<KafkaResult<Option<FoundOffset>>> {
+    let Kafka { directory, reads, restart_watch, transactions, .. } = requester.kafka;
+    let mut lookup = directory.lookup(view);
+    let mut searches = Vec::<Search>::new();
+    for item in queries {
+        let locate = async {
+            let (partition, (epoch, query)) = item?;
+            let mut found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
+            if isolation == Isolation::ReadCommitted && !matches!(query, OffsetQuery::EndOfEpoch(_)) {
+                lookup.require_settled(&partition, &found)?;
+                found.tail = found.stable;
+            }
+            Ok((partition.stream, found, query))
+        };
+        searches.push(locate.await);
+    }
+    let sender = requester.sender();
+    let originals =
+        if view.is_live() { apply_resume_points(restart_watch, &sender, &mut searches) } else { Vec::new() };
+    if isolation == Isolation::ReadCommitted {
+        include_formerly_open(reads, &mut searches, transactions.coordinator.max_timeout).await;
+    }
+    let results = find_all(Arc::clone(reads), searches).await;
+    note_results(restart_watch, &sender, &originals, &results);
+    results
+}
+
+/// Replaces the latest offset with a former tail where the sender is expected to reset its position after a restart.
+/// Returns one item for each search.
+fn apply_resume_points(watch: &RestartWatch, sender: &Sender, searches: &mut [Search]) -> Vec<Original> {
+    let mut originals = Vec::new();
+    for search in searches {
+        let Ok((name, _, query)) = search else {
+            originals.push(None);
+            continue;
+        };
+        let key = (sender.clone(), name.clone());
+        let original = *query;
+        if original == OffsetQuery::Latest
+            && let Some(time) = watch.resume_points.time_of(&key)
+        {
+            *query = OffsetQuery::LatestAt(time);
+        }
+        originals.push(Some((key, original)));
+    }
+    originals
+}
+
+/// Tells the restart watch which offsets the sender has got, and whether a search for the latest one has failed.
+fn note_results(
+    watch: &RestartWatch,
+    sender: &Sender,
+    originals: &[Original],
+    results: &[KafkaResult<Option<FoundOffset>>],
+) {
+    let has_failed = |(original, result): (&Original, &KafkaResult<_>)| {
+        matches!((original, result), (Some((_, OffsetQuery::Latest)), Err(_)))
+    };
+    if originals.iter().zip(results).any(has_failed) {
+        watch.resume_points.note_failure(sender);
+    }
+    for (original, result) in originals.iter().zip(results) {
+        let (Some((key, query)), Ok(Some(found))) = (original, result) else { continue };
+        if matches!(query, OffsetQuery::Earliest | OffsetQuery::Latest) {
+            watch.resume_points.note_reset(key);
+        }
+        if !matches!(query, OffsetQuery::EndOfEpoch(_)) {
+            watch.note_listed(sender, &key.1, found.offset);
+        }
+    }
+}
+
 /// Makes each search for a former tail end at the last stable offset of that time, where a `read_committed` consumer has started.
 ///
 /// If the state of that time is unavailable, the search goes back by the longest timeout of a transaction instead.
-pub(crate) async fn include_formerly_open(reads: &Reads, searches: &mut [Search], max_timeout: Duration) {
+async fn include_formerly_open(reads: &Reads, searches: &mut [Search], max_timeout: Duration) {
     let deadline = Instant::now() + FORMER_STATE_TIMEOUT;
     let mut has_commits = BTreeMap::new();
     let mut states = BTreeMap::new();
@@ -86,7 +170,7 @@ fn has_commits_after(reads: &Reads, tenant: &TenantName, time: HybridTime) -> bo
 }
 
 /// Returns one result for each search, in order. It is `None` if no record or epoch matches.
-pub(crate) fn find_all(
+fn find_all(
     reads: Arc<Reads>,
     searches: Vec<Search>,
 ) -> BoxFuture<'static, Vec<KafkaResult<Option<FoundOffset>>>> {

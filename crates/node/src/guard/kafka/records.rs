@@ -117,57 +117,7 @@ impl Client<'_> {
         queries: Vec<(TopicPartition<'_>, (i32, OffsetQuery))>,
     ) -> KafkaResult<Vec<KafkaResult<Option<FoundOffset>>>> {
         let view = self.view().await?;
-        let mut lookup = self.kafka().directory.lookup(&view);
-        let mut searches = Vec::<KafkaResult<_>>::new();
-        for item in self.led_items(&[Read, Admin], queries) {
-            let locate = async {
-                let (partition, (epoch, query)) = item?;
-                let mut found = lookup.latest_led(&partition).await?.in_epoch(epoch)?;
-                if isolation == Isolation::ReadCommitted && !matches!(query, OffsetQuery::EndOfEpoch(_)) {
-                    lookup.require_settled(&partition, &found)?;
-                    found.tail = found.stable;
-                }
-                Ok((partition.stream, found, query))
-            };
-            searches.push(locate.await);
-        }
-        let restart_watch = &self.kafka().restart_watch;
-        let resume_points = &restart_watch.resume_points;
-        let sender = self.requester().sender();
-        let mut requested = Vec::new();
-        for search in &mut searches {
-            requested.push(search.as_mut().ok().filter(|_| view.is_live()).map(|(name, _, query)| {
-                let key = (sender.clone(), name.clone());
-                let original = *query;
-                if original == OffsetQuery::Latest
-                    && let Some(time) = resume_points.time_of(&key)
-                {
-                    *query = OffsetQuery::LatestAt(time);
-                }
-                (key, original)
-            }));
-        }
-        let reads = &self.session.guard.node().0.reads;
-        if isolation == Isolation::ReadCommitted {
-            let max_timeout = self.kafka().transactions.coordinator.max_timeout;
-            list_offsets::include_formerly_open(reads, &mut searches, max_timeout).await;
-        }
-        let results = list_offsets::find_all(reads.clone(), searches).await;
-        let has_failed = |(request, result): (&Option<_>, &KafkaResult<_>)| {
-            matches!((request, result), (Some((_, OffsetQuery::Latest)), Err(_)))
-        };
-        if requested.iter().zip(&results).any(has_failed) {
-            resume_points.note_failure(&sender);
-        }
-        for (request, result) in requested.iter().zip(&results) {
-            let (Some((key, query)), Ok(Some(found))) = (request, result) else { continue };
-            if matches!(query, OffsetQuery::Earliest | OffsetQuery::Latest) {
-                resume_points.note_reset(key);
-            }
-            if !matches!(query, OffsetQuery::EndOfEpoch(_)) {
-                restart_watch.note_listed(&sender, &key.1, found.offset);
-            }
-        }
-        Ok(results)
+        let queries = self.led_items(&[Read, Admin], queries);
+        Ok(list_offsets::serve(self.requester(), &view, isolation, queries).await)
     }
 }
