@@ -8,6 +8,7 @@
 //! | `connection` | a connection's state, and the context of a request |
 //! | `quirks` | the table of workarounds that only some clients get |
 //! | `group_admin` | listing, resetting and deleting groups through the native interfaces |
+//! | `member_requests`, `offset_fetch` | the group requests that depend on the client's connection |
 //! | `offsets` | committed offsets, which are cursors |
 //! | `coordinator`, `any_group` | group membership: its storage and timers |
 //! | `group`, `consumer_group`, `topic_matcher` | the rules of the classic protocol, and those of KIP-848 |
@@ -27,11 +28,13 @@ pub(crate) mod group;
 mod group_admin;
 pub(crate) mod list_offsets;
 pub(crate) mod maintenance;
+pub(crate) mod member_requests;
 pub(crate) mod metadata;
 mod misdirection;
+pub(crate) mod offset_fetch;
 pub(crate) mod offsets;
 pub(crate) mod pattern;
-pub(crate) mod position_reset;
+mod position_reset;
 pub(crate) mod produce;
 mod quirks;
 pub(crate) mod restart_watch;

@@ -30,7 +30,7 @@ pub(crate) type Authorize<'a> = dyn Fn(TopicPartition<'_>) -> KafkaResult<Partit
 pub(crate) struct Connection {
     pub(crate) quirks: Arc<ConnectionQuirks>,
     pub(super) fetches: FetchState,
-    pub(crate) position_reset: Mutex<PositionReset>,
+    pub(super) position_reset: Mutex<PositionReset>,
     pub(super) checked_after_restart: Checked,
     misdirection: Mutex<Misdirection>,
 }

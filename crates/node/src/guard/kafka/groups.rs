@@ -1,30 +1,21 @@
 //! Consumer groups and their offsets. A token that is limited to some streams may use a group only if it covers all of the group's topics.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use duramen_state::Selection;
 use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, StreamName};
 
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
-use crate::kafka::commit_epochs::CommitEpochs;
 use crate::kafka::coordinator::{GroupKey, OpenGroup};
-use crate::kafka::position_reset::{EMPTY_ASSIGNMENT, PositionReset};
-use crate::kafka::restart_watch::Sender;
+use crate::kafka::offset_fetch::{OffsetFetch, Offsets};
 use crate::kafka::{
     Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, Isolation, JoinOutcome,
-    JoinRequest, KafkaError, KafkaResult, MemberRef, OffsetCommit, Quirk, SyncRequest,
+    JoinRequest, KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest, member_requests,
 };
 use crate::topics::consumers::subscribed_topics;
 use crate::topics::excerpts::Freshness;
 use crate::topics::past::View;
-
-/// A group's offsets by topic and partition.
-type Offsets<T = CommittedOffset> = BTreeMap<String, BTreeMap<i32, KafkaResult<Option<T>>>>;
-
-/// librdkafka repeats a request for postponed offsets at once, so the response waits for this long.
-const POSTPONED_OFFSETS_DELAY: Duration = Duration::from_millis(250);
 
 /// Converts an error about the client's rights or its point in time.
 fn of_group(error: impl Into<KafkaError>) -> KafkaError {
@@ -91,17 +82,11 @@ impl Client<'_> {
     }
 
     /// Waits until the group's next generation begins. The member's client id and host are filled in.
-    pub async fn join_group(&self, name: &str, mut request: JoinRequest) -> KafkaResult<JoinOutcome> {
+    pub async fn join_group(&self, name: &str, request: JoinRequest) -> KafkaResult<JoinOutcome> {
         let (_, group) = self.group(&[Read], name).await?;
         self.check_covers(&subscribed_topics(&request.protocol_type, [&request.member]))?;
         self.count_operation().await;
-        Sender { client_id: request.member.client_id, host: request.member.host } = self.requester().sender();
-        self.observe(group.join(request).await)
-    }
-
-    fn observe<T>(&self, result: KafkaResult<T>) -> KafkaResult<T> {
-        self.session.connection.position_reset.lock().observe(&result);
-        result
+        member_requests::join(self.requester(), &group, request).await
     }
 
     /// Waits until the generation's assignments are stored.
@@ -112,15 +97,7 @@ impl Client<'_> {
         request: SyncRequest,
     ) -> KafkaResult<Assigned> {
         let (_, group) = self.group(&[Read], name).await?;
-        let mut assigned = self.observe(group.sync(member, request).await)?;
-        if assigned.protocol_type == "consumer"
-            && *self.session.connection.position_reset.lock() == PositionReset::Due
-        {
-            group.step(|group, now| group.leave(member.id, member.instance, now)).await??;
-            assigned.assignment = EMPTY_ASSIGNMENT;
-        }
-        self.session.connection.position_reset.lock().assigned();
-        Ok(assigned)
+        member_requests::sync(self.requester(), &group, member, request).await
     }
 
     pub async fn heartbeat(&self, name: &str, member: MemberRef<'_>) -> KafkaResult<()> {
@@ -150,16 +127,7 @@ impl Client<'_> {
         self.count_operation().await;
         let (view, group) = self.group(&[Read], name).await?;
         let items = self.items(&[Read], offsets);
-        let watch = &self.kafka().restart_watch;
-        if view.is_live() && watch.is_active() {
-            let claims = Vec::from_iter(
-                items.iter().flatten().map(|(partition, commit)| (&partition.stream, commit.offset)),
-            );
-            let member = (group.key.id.clone(), member.id.to_owned());
-            Box::pin(watch.check_commit(&self.requester().sender(), member, &claims)).await?;
-        }
-        let epochs = CommitEpochs::of(&self.session.connection.quirks);
-        self.observe(self.kafka().offsets.commit(&view, &group, member, items, epochs).await)
+        member_requests::commit(self.requester(), &view, &group, member, items).await
     }
 
     /// The group's offsets in the `wanted` partitions, or else all of its offsets.
@@ -167,7 +135,7 @@ impl Client<'_> {
         &self,
         name: &str,
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
-    ) -> KafkaResult<Offsets> {
+    ) -> KafkaResult<Offsets<CommittedOffset>> {
         let without_epoch = |(index, result): (i32, KafkaResult<Option<FetchedOffset>>)| {
             (index, result.map(|found| found.map(|found| found.committed)))
         };
@@ -199,67 +167,20 @@ impl Client<'_> {
         wanted: Option<BTreeSet<TopicPartition<'_>>>,
         isolation: Isolation,
     ) -> KafkaResult<Offsets<FetchedOffset>> {
-        let result = self.read_offsets(name, member, wanted.as_ref(), isolation).await;
-        let is_loading =
-            result.as_ref().is_err_and(|error| error.code == ErrorCode::CoordinatorLoadInProgress);
-        let needs_unstable = isolation == Isolation::ReadCommitted
-            && self.session.connection.quirks.has(Quirk::UnstableWhileLoading);
-        let Some(wanted) = wanted.filter(|_| is_loading && needs_unstable) else { return result };
-        let mut offsets = Offsets::new();
-        for named in wanted {
-            let unstable = Err(ErrorCode::UnstableOffsetCommit.into());
-            offsets.entry(named.topic.to_owned()).or_default().insert(named.index, unstable);
-        }
-        Ok(offsets)
+        let request = OffsetFetch { requester: self.requester(), member, wanted, isolation };
+        let result = self.read_offsets(name, &request).await;
+        request.finish(result)
     }
 
     async fn read_offsets(
         &self,
         name: &str,
-        member: Option<MemberRef<'_>>,
-        wanted: Option<&BTreeSet<TopicPartition<'_>>>,
-        isolation: Isolation,
+        request: &OffsetFetch<'_>,
     ) -> KafkaResult<Offsets<FetchedOffset>> {
         let (view, group) = self.open_group(&[Read, Admin], name, true).await?;
-        if let Some(member) = member {
-            group.check_offset_fetch(member).await?;
-        }
-        // Only librdkafka can start some partitions while it asks again for the others. It has done so since it sends version 9.
-        let may_postpone =
-            view.is_live() && member.is_some() && self.session.connection.quirks.has(Quirk::PostponeOffsets);
-        let mut offsets = Offsets::new();
-        let mut allowed = Vec::new();
-        let mut has_postponed = false;
-        for named in wanted.into_iter().flatten() {
-            let result = match self.partition(&[Read, Admin], *named) {
-                Ok(partition) if may_postpone && self.kafka().directory.lacks_majority(&partition.stream) => {
-                    has_postponed = true;
-                    Err(ErrorCode::StaleMemberEpoch.with("the partition's shard has no majority"))
-                }
-                partition => partition.map(|partition| allowed.push(partition)),
-            };
-            offsets.entry(named.topic.to_owned()).or_default().insert(named.index, result.map(|()| None));
-        }
-        if has_postponed && allowed.is_empty() {
-            tokio::time::sleep(POSTPONED_OFFSETS_DELAY).await;
-        }
-        let mut unusable = BTreeSet::from_iter(allowed.iter().map(|partition| partition.stream.clone()));
-        for (partition, offset) in
-            self.kafka().offsets.fetch(&view, &group, wanted.map(|_| allowed), isolation).await?
-        {
-            if !offset.as_ref().is_ok_and(|offset| offset.is_trimmed) {
-                unusable.remove(&partition.stream);
-            }
-            if self.session.guard.may_list(&self.session.tenant, &partition.topic.name) {
-                offsets
-                    .entry(partition.topic.name.into())
-                    .or_default()
-                    .insert(partition.index.cast_signed(), offset.map(Some));
-            }
-        }
-        let resume_points = &self.kafka().restart_watch.resume_points;
-        resume_points.expect_resets(&group.key.id, &self.requester().sender(), unusable.into_iter());
-        Ok(offsets)
+        let authorize = |named: TopicPartition<'_>| self.partition(&[Read, Admin], named);
+        let may_list = |topic: &StreamName| self.session.guard.may_list(&self.session.tenant, topic);
+        request.read(&view, &group, &authorize, &may_list).await
     }
 
     /// `None` if the group doesn't exist.
