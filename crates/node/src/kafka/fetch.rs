@@ -348,8 +348,10 @@ async fn locate<'a>(
         lookup.require_settled(partition, &found)?;
     }
     let key = (found.shard.id, found.id);
-    let read_replica =
-        routing.read_replica(partition, &found.shard).filter(|_| state.redirects.allows(key, from));
+    let mut read_replica = routing.read_replica(partition, &found.shard);
+    if read_replica.is_some() && !state.redirects.allows(key, from) {
+        read_replica = None;
+    }
     let next = if read_replica.is_some() { found.tail } else { state.gaps.skip(key, from) };
     Ok(Source {
         partition,

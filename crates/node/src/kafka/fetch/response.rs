@@ -131,14 +131,16 @@ impl<'a> Response<'a> {
                 Ok(Some(end)) if end == source.from && (room.bytes < source.max_bytes || takes_turns) => {
                     break;
                 }
-                Ok(Some(end)) => unfinished.extend((end < source.end()).then_some((*source, end))),
+                Ok(Some(end)) if end < source.end() => unfinished.push((*source, end)),
+                Ok(Some(_)) => {}
                 Ok(None) => cold.push((*position, *source)),
                 Err(error) => self.fetched.partitions[*position] = Err(error),
             }
             unread = rest;
         }
         self.fetched.has_more |= !(unread.is_empty() && unfinished.is_empty() && cold.is_empty());
-        self.fetched.passed_over = unread.first().map(|(_, source)| source.key()).filter(|_| takes_turns);
+        self.fetched.passed_over =
+            if takes_turns { unread.first().map(|(_, source)| source.key()) } else { None };
         let bytes = self.fetched.bytes - before;
         self.fetched.reservation = reservation.map(|permit| shrunk(permit, bytes));
         self.fetched.bulk_reservation = bulk_reservation.map(|permit| shrunk(permit, bytes));
@@ -263,7 +265,9 @@ impl<'a> Response<'a> {
         }
         self.fetched.has_more |= source.end() < source.limit();
         self.hidden_bytes += records.hidden_bytes;
-        if let Some(end) = records.gap_end.filter(|_| records.is_empty()) {
+        if let Some(end) = records.gap_end
+            && records.is_empty()
+        {
             self.state.gaps.insert((source.found.shard.id, source.found.id), source.requested..end);
             self.fetched.has_found_gap = true;
         }
@@ -361,7 +365,9 @@ impl<'a> Records<'a> {
         if let Some(last) = self.last_hidden {
             batch::put_served(&mut self.copied, &batch::abort_marker(), last, self.epochs.at(last));
         }
-        self.parts.extend((!self.copied.is_empty()).then(|| self.copied.freeze()));
+        if !self.copied.is_empty() {
+            self.parts.push(self.copied.freeze());
+        }
         self.parts
     }
 }
