@@ -23,7 +23,7 @@ use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener, TopicPar
 use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
 use crate::topics::past::{View, requested_time};
 
-/// Any of these rights allows a client to see that a topic exists.
+/// The rights of which any one allows a client to see that a topic exists.
 const ANY_RIGHT: &[Right] = &[Read, Append, Admin];
 
 /// An authenticated Kafka connection. It counts as one open call of its tenant.
@@ -38,11 +38,13 @@ pub struct Session {
     gate: tokio::sync::Mutex<SequenceGate>,
     confirmations: Mutex<Confirmations>,
     connection: Connection,
-    /// An unusable time in the client id was logged already.
+    /// Whether an unusable time in the client id was logged already.
     has_warned: AtomicBool,
 }
 
 impl Guard {
+    /// Opens the session of a Kafka connection.
+    ///
     /// Fails if the token has no right in the tenant, if the tenant doesn't exist, or if the cluster's feature level is too low.
     pub async fn kafka_session(&self, tenant: TenantName, listener: Listener) -> Result<Session> {
         let node = self.node();

@@ -25,7 +25,7 @@ pub struct TopicPartition<'a> {
 /// A function that finds a named partition, if the client has the right to use it.
 pub(crate) type Authorize<'a> = dyn Fn(TopicPartition<'_>) -> KafkaResult<Partition> + Sync + 'a;
 
-/// What the node remembers of a consumer's requests, and of the library that sends them.
+/// The quirks of a connection's client, and the state that its requests leave behind.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) quirks: Arc<ConnectionQuirks>,
@@ -67,7 +67,7 @@ pub(crate) struct Requester<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) client_id: &'a str,
     pub(crate) address: IpAddr,
-    /// The client id selects no point in time, not even an invalid one.
+    /// Whether the client id selects no point in time, not even an invalid one.
     pub(crate) is_live: bool,
 }
 

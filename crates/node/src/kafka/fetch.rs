@@ -40,7 +40,7 @@ use super::{ErrorCode, Isolation, KafkaResult};
 use crate::read::{CatchUp, CatchUps, Chunk, PrefetchClient, Prefetches, Reads, StreamKey};
 use crate::topics::lookup::{Directory, Items, Located, Lookup, Partition};
 
-/// After a download has ended, a request waits this long for more, because each response costs time for all of its partitions.
+/// How long a request waits for more downloads after one has ended, because each response costs time for all of its partitions.
 const DOWNLOAD_LINGER: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct FetchLimits {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct FetchedPartition {
-    /// Whole batches when the parts are concatenated. The first batch may start before the requested offset.
+    /// The records, whose concatenated parts are whole batches. The first batch may start before the requested offset.
     pub records: Vec<Bytes>,
     pub first: Offset,
     pub tail: Offset,
@@ -76,9 +76,9 @@ pub struct FetchedPartition {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Fetched {
-    /// In the order of the request, or of `changed`.
+    /// The partitions' results, in the order of the request or of `changed`.
     pub partitions: Vec<KafkaResult<FetchedPartition>>,
-    /// If the request has continued a session: the topics and indexes of the partitions that have records, an error or new bounds.
+    /// The topics and indexes of the partitions that have records, an error or new bounds, if the request has continued a session.
     pub changed: Option<Vec<(Arc<str>, i32)>>,
     /// The session that the next request may continue, or 0.
     pub session_id: i32,
@@ -86,9 +86,9 @@ pub struct Fetched {
     pub bytes: usize,
     /// The records' share of the send budget. Keep it until they are sent.
     pub reservation: Option<OwnedSemaphorePermit>,
-    /// The same for their share of the memory for large responses.
+    /// The records' share of the memory for large responses. Keep it until they are sent.
     pub bulk_reservation: Option<OwnedSemaphorePermit>,
-    /// The same for the records from the archive.
+    /// The archived records' share of the send budget. Keep it until they are sent.
     pub cold_reservation: Option<OwnedSemaphorePermit>,
     /// A partition has records that are not in this response.
     has_more: bool,
@@ -173,7 +173,7 @@ pub(crate) struct FetchState {
     gaps: Gaps,
     quirks: Arc<ConnectionQuirks>,
     redirects: Redirects,
-    /// A request takes it out, so a request that fails or is cancelled ends it.
+    /// The fetch session. A request takes it out, so a request that fails or is cancelled ends the session.
     session: Mutex<Option<Session>>,
 }
 
@@ -216,9 +216,10 @@ impl Fetching {
         self.budget.is_short()
     }
 
-    /// Responds when there are `min_bytes` of records, when a partition has an error or a read replica, or after `max_wait`. It holds
-    /// nothing of the send budgets meanwhile. The partitions of the `watchlist` that become active are added to `items`. `quota_bytes`
-    /// limits the response too.
+    /// Responds when there are `min_bytes` of records, when a partition has an error or a read replica, or after `max_wait`. [`decide`] has
+    /// the exact rules. A waiting request holds nothing of the send budgets.
+    ///
+    /// The partitions of the `watchlist` that become active are added to `items`. `quota_bytes` limits the response too.
     async fn fetch(
         &self,
         state: &FetchState,
@@ -285,7 +286,7 @@ impl Fetching {
         }
     }
 
-    /// A request may discard several attempts, which must not count.
+    /// Records the response that is sent. A request may discard several attempts, which must not count.
     fn note_served(&self, state: &FetchState, sources: &[KafkaResult<Source<'_>>], fetched: &Fetched) {
         let redirected = sources.iter().flatten().filter(|source| source.read_replica.is_some());
         state.redirects.record(

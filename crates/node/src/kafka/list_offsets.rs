@@ -19,9 +19,9 @@ use crate::read::Reads;
 use crate::topics::lookup::{Items, Located};
 use crate::topics::past::View;
 
-/// A search in the archive takes several round trips, so those of one request overlap.
+/// How many of a request's searches overlap. A search in the archive takes several round trips.
 const MAX_CONCURRENT_SEARCHES: usize = 16;
-/// A client gets a former tail only once, so the response must arrive before the client gives up.
+/// The time limit for finding a former tail. A client gets that offset only once, so the response must arrive before it gives up.
 const FORMER_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 const FORMER_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     results
 }
 
-/// Replaces the latest offset with a former tail where the sender is expected to reset its position after a restart.
+/// Replaces the latest offset with a former tail if the sender is expected to reset its position after a restart.
 /// Returns one item for each search.
 fn apply_resume_points(watch: &RestartWatch, sender: &Sender, searches: &mut [Search]) -> Vec<Original> {
     let mut originals = Vec::new();
@@ -162,7 +162,7 @@ async fn include_formerly_open(reads: &Reads, searches: &mut [Search], max_timeo
     }
 }
 
-/// Only a single node searches for former tails, so it has all shards.
+/// Whether a transaction of the tenant may have committed after `time`. Only a single node searches for former tails, so it has all shards.
 fn has_commits_after(reads: &Reads, tenant: &TenantName, time: HybridTime) -> bool {
     reads.local.shards.data_replicas().iter().any(|shard| {
         shard.local_state().transactions().links.after(tenant, time).is_none_or(|links| !links.is_empty())
@@ -229,6 +229,8 @@ async fn find(
     Ok(record.map(|(offset, timestamp)| at(offset, Some(timestamp))))
 }
 
+/// Finds the first record with the highest timestamp.
+///
 /// The indexes only find the first record at or after a time. So this starts with the last record, which usually has the highest timestamp,
 /// and doubles its step for as long as it finds higher ones.
 async fn max_timestamp(

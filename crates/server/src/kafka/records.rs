@@ -182,7 +182,7 @@ pub(super) async fn fetch(
     Ok(Response { reservations, is_cold, ..cx.frame(encoder.finish())? })
 }
 
-/// The other negative timestamps are queries of later protocol versions.
+/// Converts the timestamp of a ListOffsets request. The other negative timestamps are queries of later protocol versions.
 fn offset_query(timestamp: i64) -> Result<OffsetQuery, KafkaError> {
     match timestamp {
         0.. => Ok(OffsetQuery::Timestamp(timestamp)),

@@ -43,6 +43,8 @@ impl Client<'_> {
         group.consumer_heartbeat(request, subscription, added, self.requester().sender()).await
     }
 
+    /// Describes a group of the consumer protocol.
+    ///
     /// Fails with [`ErrorCode::GroupIdNotFound`] unless the group has members of this protocol. Clients then ask for a classic group.
     pub async fn describe_consumer_group(&self, name: &str) -> KafkaResult<ConsumerGroupDescription> {
         let (_, group) = self.group(&[Read, Admin], name).await?;

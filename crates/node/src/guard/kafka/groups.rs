@@ -183,7 +183,7 @@ impl Client<'_> {
         request.read(&view, &group, &authorize, &may_list).await
     }
 
-    /// `None` if the group doesn't exist.
+    /// A group's state and members, or `None` if the group doesn't exist.
     pub async fn describe_group(&self, name: &str) -> KafkaResult<Option<(GroupState, Membership)>> {
         let (view, group) = self.group(&[Read, Admin], name).await?;
         group.describe(&view).await

@@ -92,7 +92,7 @@ impl Client<'_> {
         rate.unwrap_or(usize::MAX)
     }
 
-    /// Says whether the consumer may take a control batch for a record. If so, it gets none for a gap at the end of a partition.
+    /// Sets whether the consumer may mistake a control batch for a record. If so, it gets none for a gap at the end of a partition.
     pub fn set_waits_at_gaps(&self, waits: bool) {
         self.session.connection.quirks.set(Quirk::WaitAtGaps, waits);
     }
@@ -102,7 +102,7 @@ impl Client<'_> {
         self.session.connection.quirks.set(Quirk::RejectRevertedPositions, true);
     }
 
-    /// Each query comes with the leader epoch that the client assumes, or -1.
+    /// Finds one offset for each query. A query comes with the leader epoch that the client assumes, or -1.
     pub async fn list_offsets(
         &self,
         queries: Vec<(TopicPartition<'_>, (i32, OffsetQuery))>,

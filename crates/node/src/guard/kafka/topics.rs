@@ -207,7 +207,7 @@ impl Client<'_> {
         self.audited(entry, alter, |has_changed| *has_changed).await.map(drop)
     }
 
-    /// With `id`, another topic of the same name is not deleted.
+    /// Deletes a topic. With `id`, another topic of the same name is not deleted.
     pub async fn delete_topic(&self, name: &str, id: Option<Uuid>) -> KafkaResult<()> {
         let delete = async { self.kafka().topics.delete(&self.topic(&[Admin], name)?, id).await.map(drop) };
         self.audited(entry("delete_stream", name, None), delete, |()| true).await

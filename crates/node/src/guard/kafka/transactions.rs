@@ -18,7 +18,7 @@ use crate::topics::past::View;
 
 const MAX_ID_BYTES: usize = 1024;
 
-/// The only error for which every client gives up a transaction at once.
+/// Converts an error to the only one for which every client gives up a transaction at once.
 fn denied(error: impl Into<KafkaError>) -> KafkaError {
     error.into().recoded(ErrorCode::TransactionalIdAuthorizationFailed)
 }
@@ -88,7 +88,7 @@ impl Client<'_> {
         self.end(&id, Request::Init { producer, timeout_ms }).await
     }
 
-    /// Returns the producer of the next transaction.
+    /// Commits or aborts the open transaction, and returns the producer of the next one.
     pub async fn end_transaction(
         &self,
         claimed: ProducerRef<'_>,
@@ -111,7 +111,7 @@ impl Client<'_> {
             .map_err(retried)
     }
 
-    /// Adds all of the partitions, or none.
+    /// Adds all of the partitions to the transaction, or none.
     pub async fn add_partitions_to_transaction(
         &self,
         claimed: ProducerRef<'_>,
@@ -163,7 +163,7 @@ impl Client<'_> {
         self.session.guard.transactional_ids(&self.session.tenant).await.map_err(retried)
     }
 
-    /// Those of [`Self::transactional_ids`] that this node coordinates, and that match the pattern unless it is empty.
+    /// The ids from [`Self::transactional_ids`] that this node coordinates, and that match the pattern unless it is empty.
     pub async fn coordinated_transactional_ids(&self, pattern: &str) -> KafkaResult<Vec<TransactionInfo>> {
         let mut listed = self.transactional_ids().await?;
         let directory = &self.kafka().directory;

@@ -12,7 +12,7 @@ use super::{FetchState, Fetched, FetchedPartition, Fetching, READ_TIMEOUT, Sourc
 use crate::kafka::{Isolation, KafkaResult, Quirk};
 use crate::read::{AbortFilter, Chunk, ChunkEnd, ColdRequest, Prefetched, RawBatch, Room, StreamKey};
 
-/// After a smaller response, the next one is read too quickly to gain from a prefetch.
+/// The smallest response that starts a prefetch. After a smaller one, the next is read too quickly to gain from it.
 const MIN_PREFETCH_BYTES: usize = 256 << 10;
 
 /// What a connection's next response must serve first, so that nothing starves.
@@ -20,7 +20,8 @@ const MIN_PREFETCH_BYTES: usize = 256 << 10;
 pub(super) struct Turns {
     /// The first local partition that got nothing. The node sets the order, because the client doesn't know of [`MAX_RESPONSE_BYTES`].
     pub(super) passed_over: Option<StreamKey>,
-    /// It alternates while local and archived records compete, because only a response's first batch may be oversized.
+    /// Whether archived records come first. This alternates while they compete with local ones, because only a response's first batch may be
+    /// oversized.
     is_archive_first: bool,
 }
 
@@ -62,7 +63,7 @@ impl<'a> Response<'a> {
         Self { fetching, state, sources, max_bytes, fetched, hidden_bytes: 0 }
     }
 
-    /// If the request `is_patient`, the response stays empty while archived records are loading.
+    /// Reads the records. If the request `is_patient`, the response stays empty while archived records are loading.
     pub(super) async fn fill(mut self, quota_bytes: usize, is_patient: bool) -> Fetched {
         let FetchState { catch_up, turns, .. } = self.state;
         let behind: Vec<Behind<'a>> = (self.sources.iter().enumerate())
@@ -108,7 +109,7 @@ impl<'a> Response<'a> {
         }
     }
 
-    /// Returns the partitions that have turned out to be cold.
+    /// Adds local records up to `limit` bytes, and returns the partitions that have turned out to be cold.
     async fn read_local(&mut self, mut local: Vec<Behind<'a>>, limit: usize) -> Vec<Behind<'a>> {
         let passed_over = self.state.turns.lock().passed_over;
         let first = local.iter().position(|(_, source)| Some(source.key()) == passed_over);
@@ -152,7 +153,7 @@ impl<'a> Response<'a> {
         cold
     }
 
-    /// Returns the offset after the last batch, or `None` if the partition is cold.
+    /// Adds one partition's local records. Returns the offset after the last batch, or `None` if the partition is cold.
     async fn read_partition(
         &mut self,
         position: usize,
