@@ -1,5 +1,6 @@
-//! Dependencies, packages and deployment files.
+//! Dependencies, layers, packages and deployment files.
 
 mod dependencies;
 mod deploy;
+mod layers;
 mod terraform;

@@ -83,6 +83,7 @@ pub(crate) use context::archive_error;
 pub(crate) use downtime::ArchivedDowntime;
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
 pub use restored::{Folders, open_restored};
+pub(crate) use status::ArchiveProgress;
 
 /// How long a stop waits for the tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

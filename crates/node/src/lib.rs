@@ -1,9 +1,11 @@
 //! A node without its network interfaces: the operations that gRPC, HTTP and embedding programs call.
 //!
-//! [`Node`] is a facade over components that each own their state. A module imports only those that come after it here.
+//! [`Node`] is a facade over components that each own their state. A module imports only those of its own row and of later rows,
+//! which a test checks.
 //!
 //! | Modules | Job |
 //! | --- | --- |
+//! | `access`, `compat` | the released paths of items that have moved |
 //! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
 //! | `node` | the facade |
 //! | `stream_restore`, `stream_history` | restores of single streams, and the events that show which time to restore |
@@ -20,6 +22,7 @@
 //! | `cluster` | membership, leadership, self-checks and peer requests |
 //! | `router` | calls to the shards that this node lacks |
 //! | `corruption`, `pin`, `local`, `history`, `archiving`, `shard_map`, `query`, `tasks` | the resources that all components share |
+//! | `environment`, `errors`, `failure`, `call`, `shell` | the machine that a node runs on, errors, and the call that a task serves |
 //! | `placement`, `positions` | rules without I/O: where shards belong, and whether a consumer's position is still valid |
 
 pub mod access;

@@ -14,14 +14,32 @@ use futures::future::try_join_all;
 
 pub(crate) use self::append::append;
 pub(crate) use self::describe::{describe_mirrors, describe_topics};
+use crate::access_control::Access;
+use crate::append::Appends;
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
 use crate::errors::reject_system_stream;
-use crate::node::Components;
+use crate::local::LocalNode;
 use crate::query::stream::TopicOf;
+use crate::read::Reads;
+use crate::topics::lookup::Directory;
 use crate::topics::reconciler::{finish_deletion, reconcile};
 use crate::topics::settings;
 
+/// The components that the requests of mirrors use.
+#[derive(Clone, Copy)]
+pub(crate) struct Mirroring<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) access: &'a Access,
+    pub(crate) appends: &'a Appends,
+    pub(crate) reads: &'a Reads,
+    pub(crate) directory: &'a Directory,
+}
+
 /// Commits a step in the shards that it concerns. Returns a time that is not before its entries, or the generation that it has acquired.
-pub(crate) async fn change(node: &Components, op: &MirrorOp) -> Result<HybridTime> {
+pub(crate) async fn change(node: Mirroring<'_>, op: &MirrorOp) -> Result<HybridTime> {
     node.catalog.check_tenant(&op.tenant).await?;
     if op.generation.is_some() || matches!(op.step, Step::Status(StatusStep::Acquire(_))) {
         check_may_run(node, &op.tenant, &op.mirror, op.generation).await?;
@@ -39,7 +57,7 @@ pub(crate) async fn change(node: &Components, op: &MirrorOp) -> Result<HybridTim
 /// Rejects a process of a paused mirror, which may still have the stored generation. Also rejects a generation that was not issued for
 /// this mirror, because a batch header names no tenant.
 async fn check_may_run(
-    node: &Components,
+    node: Mirroring<'_>,
     tenant: &TenantName,
     mirror: &MirrorName,
     generation: Option<HybridTime>,
@@ -64,7 +82,7 @@ fn not_held(mirror: &MirrorName) -> Error {
 }
 
 struct Change<'a> {
-    node: &'a Components,
+    node: Mirroring<'a>,
     op: &'a MirrorOp,
 }
 
@@ -111,7 +129,7 @@ impl Change<'_> {
 
     async fn topic(&self, name: &StreamName, mut step: TopicStep) -> Result<()> {
         let stream = self.stream(name);
-        let directory = &self.node.topics.directory;
+        let directory = self.node.directory;
         reject_system_stream(&stream)?;
         let mut reservation = None;
         if let TopicStep::Define { existing, config, topic } = &mut step {

@@ -29,6 +29,7 @@ use crate::finalize::Finalizer;
 use crate::health::Monitor;
 use crate::kafka::Kafka;
 use crate::local::LocalNode;
+use crate::mirror::Mirroring;
 use crate::read::{ReadSession, Reads, ViewRequest};
 use crate::search::Searches;
 use crate::stream_restore::StreamRestores;
@@ -84,6 +85,20 @@ duramen_types::impl_send_and_sync!(Components {
     reloads,
     peer_port_closed
 });
+
+impl Components {
+    pub(crate) fn mirroring(&self) -> Mirroring<'_> {
+        Mirroring {
+            local: &self.local,
+            cluster: &self.cluster,
+            catalog: &self.catalog,
+            access: &self.access,
+            appends: &self.appends,
+            reads: &self.reads,
+            directory: &self.topics.directory,
+        }
+    }
+}
 
 impl Drop for Components {
     fn drop(&mut self) {

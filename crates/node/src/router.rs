@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::announcement::{Announcement, ArchiveProgress, LedShard, OpenWindow, ReplicaProgress};
+pub(crate) use self::announcement::{Announcement, LedShard, OpenWindow, ReplicaProgress};
 pub(crate) use self::handlers::Handlers;
 use self::routes::Routes;
 use self::wire::WireRequest;

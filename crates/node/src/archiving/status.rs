@@ -9,7 +9,21 @@ use duramen_tiering::ShardArchiver;
 use duramen_types::HybridTime;
 
 use super::{ArchiveTask, archived};
-use crate::router::ArchiveProgress;
+
+/// How far a shard is archived. Its leader sends this to the other nodes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ArchiveProgress {
+    #[prost(uint64, tag = "1")]
+    pub archived: u64,
+    #[prost(uint64, tag = "2")]
+    pub committed: u64,
+    #[prost(uint64, tag = "3")]
+    pub lag_entries: u64,
+    #[prost(uint64, tag = "4")]
+    pub lag_bytes: u64,
+    #[prost(double, tag = "5")]
+    pub lag_seconds: f64,
+}
 
 impl ArchiveTask {
     /// The current status of the shards that this node serves. It sends no request.

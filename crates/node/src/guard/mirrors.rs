@@ -20,7 +20,7 @@ impl Guard {
     ) -> BoxFuture<'_, Result<MirrorList>> {
         Box::pin(async move {
             self.check_mirror_read(&tenant, as_of)?;
-            mirror::describe_mirrors(&self.node().0, &tenant, as_of).await
+            mirror::describe_mirrors(self.node().0.mirroring(), &tenant, as_of).await
         })
     }
 
@@ -39,14 +39,14 @@ impl Guard {
                 )?,
                 TopicFilter::MirroredBy(_) => self.check_mirror_read(&tenant, as_of)?,
             }
-            mirror::describe_topics(&self.node().0, &tenant, &filter, as_of).await
+            mirror::describe_topics(self.node().0.mirroring(), &tenant, &filter, as_of).await
         })
     }
 
     pub fn change_mirror(&self, op: MirrorOp) -> BoxFuture<'_, Result<HybridTime>> {
         Box::pin(async move {
             let allowed = self.check_mirror_write(Admin, &op.tenant);
-            let change = Box::pin(mirror::change(&self.node().0, &op));
+            let change = Box::pin(mirror::change(self.node().0.mirroring(), &op));
             if let Some(entry) = audit_entry(&op) {
                 return self.act(entry, Some(&op.tenant), allowed, change).await;
             }
@@ -73,7 +73,7 @@ impl Guard {
             throttle.charge(
                 partitions.iter().flat_map(|copied| &copied.batches).map(|batch| batch.len() as u64).sum(),
             );
-            mirror::append(&self.node().0, &tenant, &mirror, generation, &partitions).await
+            mirror::append(self.node().0.mirroring(), &tenant, &mirror, generation, &partitions).await
         })
     }
 

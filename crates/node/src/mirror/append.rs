@@ -8,15 +8,14 @@ use duramen_types::mirror::{CopiedBatches, MirrorName, MirrorStamp, SourceMark};
 use duramen_types::{AppendItem, BatchHeader, HybridTime, Offset, StreamId, TenantName};
 use futures::future::join_all;
 
-use super::check_may_run;
-use crate::node::Components;
+use super::{Mirroring, check_may_run};
 
 /// This bounds the empty batches of one call, each of which spans at most 2³¹ offsets.
 const MAX_OFFSETS_PER_CALL: u64 = 1 << 48;
 
 /// Returns one result for each partition. After an error, a prefix of that partition's batches may have been appended.
 pub(crate) async fn append(
-    node: &Components,
+    node: Mirroring<'_>,
     tenant: &TenantName,
     mirror: &MirrorName,
     generation: HybridTime,
@@ -34,7 +33,7 @@ pub(crate) async fn append(
 }
 
 async fn append_partition(
-    node: &Components,
+    node: Mirroring<'_>,
     tenant: &TenantName,
     generation: HybridTime,
     copied: &CopiedBatches,

@@ -9,13 +9,13 @@ use duramen_types::mirror::{CursorCopy, PartitionCopy, TopicCopy};
 use duramen_types::{HybridTime, StreamId, StreamName, TenantName};
 use futures::future::try_join_all;
 
+use super::Mirroring;
 use crate::cluster::StateRef;
-use crate::node::Components;
 use crate::shard_map::ShardRef;
 use crate::topics::settings;
 
 async fn state_of(
-    node: &Components,
+    node: Mirroring<'_>,
     shard: ShardRef,
     selection: Selection,
     as_of: Option<HybridTime>,
@@ -27,7 +27,7 @@ async fn state_of(
 }
 
 pub(crate) async fn describe_mirrors(
-    node: &Components,
+    node: Mirroring<'_>,
     tenant: &TenantName,
     as_of: Option<HybridTime>,
 ) -> Result<MirrorList> {
@@ -43,7 +43,7 @@ pub(crate) async fn describe_mirrors(
 }
 
 pub(crate) async fn describe_topics(
-    node: &Components,
+    node: Mirroring<'_>,
     tenant: &TenantName,
     filter: &TopicFilter,
     as_of: Option<HybridTime>,

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::ReplicaSet;
 
+use crate::archiving::ArchiveProgress;
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Announcement {
     /// The version of the placement map that the node has applied.
@@ -52,20 +54,6 @@ pub(crate) struct ReplicaProgress {
     pub behind_bytes: u64,
     #[prost(double, tag = "6")]
     pub behind_seconds: f64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct ArchiveProgress {
-    #[prost(uint64, tag = "1")]
-    pub archived: u64,
-    #[prost(uint64, tag = "2")]
-    pub committed: u64,
-    #[prost(uint64, tag = "3")]
-    pub lag_entries: u64,
-    #[prost(uint64, tag = "4")]
-    pub lag_bytes: u64,
-    #[prost(double, tag = "5")]
-    pub lag_seconds: f64,
 }
 
 /// The provisional window of a failed leader. The fields are those of `WindowStatus`.
