@@ -81,7 +81,7 @@ struct Action<'a> {
     node: &'a Node,
     entry: Entry,
     failure: Option<Code>,
-    /// It has succeeded without changing anything.
+    /// The action has succeeded without changing anything.
     is_skipped: bool,
 }
 

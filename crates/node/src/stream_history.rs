@@ -434,7 +434,7 @@ pub(crate) fn describe_job(id: StreamId, job: &Restore, position: Offset) -> Str
     }
 }
 
-/// Those of the `live` offsets whose records the source lacks. The restore discards them, or keeps them at other offsets.
+/// The `live` offsets whose records the source lacks. The restore discards them, or keeps them at other offsets.
 pub(crate) fn replaced_offsets(spec: &RestoreSpec, live: Range<Offset>) -> Range<Offset> {
     let shared_end = match spec.continues_live {
         true => spec.end,

@@ -25,7 +25,7 @@ pub enum Selection {
     Tenant(TenantName),
     /// Everything about all names.
     AllStreams,
-    /// The same, and all consumer groups.
+    /// Everything about all names, and all consumer groups.
     AllStreamsAndGroups,
     /// The first `limit` streams of [`ShardState::list`].
     Page { tenant: TenantName, prefix: String, after: Option<StreamName>, limit: usize },

@@ -12,7 +12,7 @@ use crate::{Reference, ShardState};
 pub struct NeededOffsets(BTreeMap<StreamId, Vec<Range<Offset>>>);
 
 impl NeededOffsets {
-    /// It includes the future offsets of the state's streams, but not the pieces of running restores.
+    /// The offsets that the state needs. They include the future offsets of its streams, but not the pieces of running restores.
     pub fn of(state: &ShardState) -> Self {
         let mut needed = Self::default();
         for (id, stream) in state.streams() {

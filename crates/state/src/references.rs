@@ -14,7 +14,7 @@ use duramen_types::{
 use crate::Layout;
 use crate::excerpt::items_of;
 
-/// It exceeds [`Piece::MAX_PER_STREAM`], so the state just after a restore always lists that restore.
+/// The most pieces in the list of restores. It exceeds [`Piece::MAX_PER_STREAM`], so the state just after a restore lists that restore.
 const MAX_LISTED_PIECES: usize = 1000;
 
 /// The stored batches that one instant restore refers to.
@@ -50,7 +50,7 @@ impl Reference {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct RestoredRecords {
-    /// It is empty if they were copied. Trims leave it unchanged, because an untrim needs it.
+    /// Where the records are stored, or nothing if they were copied. Trims leave the pieces unchanged, because an untrim needs them.
     pieces: Arc<[Piece]>,
     reverted: Gaps,
 }

@@ -49,7 +49,7 @@ struct Timers {
 /// All times are on one monotonic clock.
 #[derive(Debug)]
 pub(crate) struct ConsumerGroup {
-    /// Its generation is the group epoch.
+    /// The current members and assignments. Their generation is the group epoch.
     current: Membership,
     target: BTreeMap<String, BTreeSet<PartitionId>>,
     timers: BTreeMap<String, Timers>,

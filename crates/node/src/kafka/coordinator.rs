@@ -50,7 +50,7 @@ pub struct GroupSummary {
     pub state: GroupState,
     pub protocol_type: String,
     pub members: usize,
-    /// Its members use the consumer protocol of KIP-848.
+    /// The group's members use the consumer protocol of KIP-848.
     pub has_consumer_protocol: bool,
     /// The topics in which it has committed offsets, or to which its members subscribe.
     pub topics: BTreeSet<StreamName>,

@@ -7,7 +7,7 @@ use super::{ErrorCode, KafkaResult};
 const MAX_PATTERN_BYTES: usize = 4 << 10;
 const MAX_COMPILED_BYTES: usize = 2 << 20;
 
-/// It matches only whole names.
+/// A regular expression that matches only whole topic names.
 pub(crate) struct Pattern(Regex);
 
 impl Pattern {

@@ -76,7 +76,7 @@ pub(crate) struct CatchUps {
     budget: Arc<Budget>,
     /// Decoding takes at most half of the cores, so that it doesn't delay live traffic.
     decoders: Arc<Semaphore>,
-    /// The same for downloads, and for assembling and sending responses.
+    /// Keeps downloads, and the assembling and sending of responses, from delaying live traffic.
     pub(crate) throttle: Arc<PollThrottle>,
     /// The connections that have, or recently had, a plan.
     swept: Mutex<Vec<Weak<Mutex<State>>>>,
@@ -137,7 +137,7 @@ struct State {
     requests: usize,
     /// The end of the last request, if there was one.
     idle_since: Option<Instant>,
-    /// It is listed in [`CatchUps::swept`].
+    /// The connection is listed in [`CatchUps::swept`].
     is_swept: bool,
 }
 

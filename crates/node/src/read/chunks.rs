@@ -50,7 +50,7 @@ pub(crate) struct Chunk<'a> {
     pub(crate) shard: ShardRef,
     pub(crate) name: &'a StreamRef,
     pub(crate) key: StreamKey,
-    /// That of the piece which has the offsets.
+    /// The log index at which the search for these offsets stops, which comes from their piece.
     pub(crate) until: Option<Index>,
     pub(crate) offsets: Range<Offset>,
     pub(crate) max_bytes: usize,

@@ -57,7 +57,7 @@ impl Extent {
         }
     }
 
-    /// It is notified when the bounds may have changed.
+    /// The signal that is notified when the bounds may have changed.
     pub(super) fn changes(&self) -> Option<Arc<Notify>> {
         match &self.scope {
             Scope::Live(_, changes) => Some(Arc::clone(changes)),

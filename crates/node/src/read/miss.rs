@@ -9,7 +9,7 @@ use super::{Extent, Reads};
 #[derive(Debug)]
 pub(crate) struct Miss {
     pub(super) extent: Extent,
-    /// That of the piece.
+    /// The log index at which the search for the batch stops, which comes from its piece.
     pub(super) until: Option<Index>,
     pub(super) corruption: Option<Error>,
 }

@@ -175,7 +175,7 @@ impl BatchSource {
         self.hide_aborted_in(None, read).await
     }
 
-    /// The same for a source that reads only one piece of `whole`, because a page may be in a later piece.
+    /// Like [`Self::hide_aborted`], for a source that reads only one piece of `whole`. A page of aborted ranges may be in a later piece.
     pub(super) async fn hide_aborted_in(
         &mut self,
         whole: Option<&Layout>,

@@ -92,9 +92,9 @@ pub(super) struct Records<'a> {
     pub(super) reverted: Gaps,
     pub(super) aborted: Option<Arc<Aborted>>,
     pub(super) first_undecided: Option<Offset>,
-    /// They include records that compaction has removed, and will not remove again.
+    /// The restore brings back records that compaction has removed, and will not remove again.
     pub(super) undoes_compaction: bool,
-    /// They include the originals of the live stream's image.
+    /// The restore replaces the live stream's image with the original records.
     pub(super) expands_image: bool,
 }
 

@@ -21,7 +21,7 @@ pub(super) struct RollbackPlan {
 }
 
 impl RollbackPlan {
-    /// It may move the source's time to before an earlier rollback that was swapping its topics in.
+    /// Finds and plans the linked topics and groups. Moves the source's time to before any earlier rollback that was swapping its topics in.
     pub(super) async fn new(
         restores: &StreamRestores,
         request: &RestoreRequest,

@@ -51,7 +51,7 @@ impl ArchivedTopics {
         })
     }
 
-    /// It is false on an isolated node, which would load every shard.
+    /// Whether the shard's assignment meets the condition. Returns false on an isolated node, which would otherwise load every shard.
     fn check(&self, shard: ShardId, condition: impl Fn(&Assignment) -> bool) -> bool {
         self.local.shards.placement().is_some_and(|map| {
             condition(&map.shards[&shard])
@@ -62,7 +62,7 @@ impl ArchivedTopics {
         })
     }
 
-    /// It never returns.
+    /// Loads the topics of the wanted shards that lack a majority. Never returns.
     pub(super) async fn run(&self) {
         self.local.shards.wait_for_placement().await;
         loop {

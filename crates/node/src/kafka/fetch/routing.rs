@@ -32,7 +32,7 @@ enum Zone<'a> {
 pub(crate) struct Routing<'a> {
     zone: Zone<'a>,
     pub(super) isolation: Isolation,
-    /// It remembers the read barriers, however often the request looks for new records.
+    /// The read barriers that the request has passed, so that it repeats none when it looks for new records.
     barriers: Lookup<'a>,
     read_replicas: BTreeMap<ShardId, Option<ReplicaId>>,
 }

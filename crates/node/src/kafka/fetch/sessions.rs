@@ -25,11 +25,11 @@ const MAX_TOPIC_BYTES: usize = 249;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum FetchSession<'a> {
-    /// It names all partitions, and ends any session.
+    /// The request names all partitions, and ends any session.
     None,
-    /// It names all partitions, and asks for a new session.
+    /// The request names all partitions, and asks for a new session.
     Begin,
-    /// It names the partitions that were added or moved. The epoch is 1 in the first such request, and grows by one.
+    /// The request names the partitions that were added or moved. The epoch is 1 in the first such request, and grows by one.
     Continue { id: i32, epoch: i32, forgotten: Vec<(&'a str, i32)> },
 }
 

@@ -61,7 +61,7 @@ pub struct JoinRequest {
     /// Empty for a new or restarted member.
     pub member_id: String,
     pub protocol_type: String,
-    /// Its assignment must be empty.
+    /// The joining member, whose assignment must be empty.
     pub member: GroupMember,
     /// The client understands [`JoinOutcome::IdAssigned`].
     pub requires_id: bool,

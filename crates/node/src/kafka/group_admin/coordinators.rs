@@ -27,7 +27,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Request {
-    /// It fails unless the receiver leads all of these shards.
+    /// Lists the tenant's groups in these shards. Fails unless the receiver leads all of them.
     List {
         tenant: TenantName,
         shards: Vec<ShardId>,

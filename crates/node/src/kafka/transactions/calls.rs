@@ -153,7 +153,7 @@ pub(super) struct Outcome {
     /// Only an undecided transaction has it.
     #[prost(uint32, optional, tag = "2")]
     pub timeout_ms: Option<u32>,
-    /// Its id is retired or unknown.
+    /// The transaction's id is retired or unknown.
     #[prost(bool, tag = "3")]
     pub is_leftover: bool,
     #[prost(string, optional, tag = "4")]
@@ -183,7 +183,7 @@ pub(super) fn shard_id(number: u32) -> Result<ShardId> {
     number.try_into().map(ShardId::new).map_err(malformed)
 }
 
-/// It fails at once without a leader, because every caller retries.
+/// Sends the call to the shard's leader. Fails at once without a leader, because every caller retries.
 pub(super) fn call_leader<'a, C: ShardCall>(
     directory: &'a Directory,
     shard: ShardId,

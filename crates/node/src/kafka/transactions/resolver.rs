@@ -16,7 +16,7 @@ use super::calls::{Abort, AskOutcomes, Outcome, call_leader};
 use super::participant::commit_entry;
 use crate::topics::lookup::Directory;
 
-/// It is also the age from which a transaction is asked about.
+/// The pause between two rounds, and the age from which a transaction is asked about.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An unavailable shard delays the next round by at most this long, in each of its two phases.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(3);

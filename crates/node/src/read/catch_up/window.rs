@@ -56,7 +56,7 @@ pub(super) struct Window {
     pub(super) account: Account,
     blocks: BTreeMap<BlockKey, Weak<HeldBlock>>,
     missing: Vec<Missing>,
-    /// It doubles whenever this much has been served, so that a client that stops early wastes little.
+    /// The window's size in bytes. It doubles whenever this much has been served, so that a client that stops early wastes little.
     size: usize,
     served: usize,
     /// The totals of all blocks that were held, in memory and in the store.

@@ -23,7 +23,7 @@ use crate::read::{Extent, Reads};
 use crate::router::{Method, ShardCall, WireEntryId, WireName, WireOffsets, WireResult};
 use crate::shard_map::ShardMap;
 
-/// It must stay below the time for which a stopping node finishes its responses.
+/// The longest wait of a poll. It must stay below the time for which a stopping node finishes its responses.
 const POLL_DURATION: Duration = Duration::from_millis(800);
 /// A new read starts a further poll only once the last one has this age, which bounds their number.
 const MIN_POLL_AGE: Duration = Duration::from_millis(20);
