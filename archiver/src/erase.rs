@@ -15,7 +15,9 @@ use crate::{expire, impact, versioning};
 pub async fn run(store: &Store, arguments: &Erase, json: bool) -> anyhow::Result<()> {
     // This unwraps the key, and an unavailable KMS has its own exit code.
     Identity::open(store).await?;
-    if let Some(before) = arguments.before.filter(|_| arguments.check) {
+    if let Some(before) = arguments.before
+        && arguments.check
+    {
         return check(store, arguments, before, json).await;
     }
     // Keep the current `--hosted` setting.

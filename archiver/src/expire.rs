@@ -181,7 +181,9 @@ async fn confirm(
             format!("The last write to the archive was at {time}, so check this machine's clock")
         }));
     }
-    warnings.extend(enables_merging.then(|| merging_warning(&report)));
+    if enables_merging {
+        warnings.push(merging_warning(&report));
+    }
     if report.merging.as_ref().is_some_and(|merging| merging.was_hosted && !merging.hosted) {
         warnings.push("The nodes will stop hosting the daily runs, unless you add --hosted".to_owned());
     }

@@ -163,7 +163,12 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
             }
         }
     }
-    versioning::note(versioned).filter(|_| !json).map_or(Ok(()), |note| print_line(&note))
+    if let Some(note) = versioning::note(versioned)
+        && !json
+    {
+        print_line(&note)?;
+    }
+    Ok(())
 }
 
 /// Prints a line to stdout. A broken pipe is not an error, because it means that the reader needs no more output.
