@@ -154,9 +154,9 @@ impl DrillStatus {
         let mut status = Self { passed_through, ..Self::default() };
         for (age, number) in numbers(store, branch).await?.into_iter().rev().enumerate() {
             // The newest report is always read, because its number is used again if it is deleted.
-            let report = match passed.remove(&number).filter(|_| age > 0) {
-                Some(report) => Some(report),
-                None => read_report(store, branch, number).await?,
+            let report = match passed.remove(&number) {
+                Some(report) if age > 0 => Some(report),
+                _ => read_report(store, branch, number).await?,
             };
             let Some(report) = report else { continue };
             if report.passed() {

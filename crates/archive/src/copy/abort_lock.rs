@@ -46,7 +46,9 @@ impl<'a> AbortLock<'a> {
     /// Fails with [`CopyError::AbortRunning`] if the lock is held, unless the holder's number is `take_over`.
     pub(super) async fn acquire(source: &'a Store, take_over: Option<u64>) -> Result<Self> {
         let last = last_number(source).await?;
-        if let Some(number) = last.filter(|_| last != take_over) {
+        if let Some(number) = last
+            && last != take_over
+        {
             let key = DocumentKey::AbortLock(number);
             match source.read_document(&key, MAX_DOCUMENT_BYTES, LockRecord::decode).await {
                 Ok(Some(LockRecord { running: false, .. })) => {}

@@ -161,7 +161,9 @@ impl History {
             Purpose::AllLaterPositions { with_running_jobs } => {
                 let later = self.references_from(view, cut).await?;
                 wanted.extend(Wanted::of(&later.finished, false));
-                wanted.extend(Wanted::of(&later.running, true).filter(|_| with_running_jobs));
+                if with_running_jobs {
+                    wanted.extend(Wanted::of(&later.running, true));
+                }
             }
             _ => {}
         }
@@ -177,7 +179,7 @@ impl History {
                 let until = piece.until.unwrap_or(Index::MAX);
                 Ok::<_, HistoryError>((
                     Need { name, has_retention, from: found.position, until, query: piece.stream.into() },
-                    found.unreadable.filter(|_| !is_optional),
+                    if is_optional { None } else { found.unreadable },
                 ))
             });
         let mut searches = searches.buffered(MAX_CONCURRENT_SEARCHES);

@@ -142,7 +142,10 @@ impl Base {
 
     /// Returns the rows to read in place of `row`, if its segment is unusable and its inputs still exist.
     pub(super) async fn stand_in(&self, rows: &Rows, row: &SegmentRow) -> Result<Option<Rows>> {
-        let Some(rewritten) = Rewritten::of(row.id).filter(|_| self.falls_back) else { return Ok(None) };
+        if !self.falls_back {
+            return Ok(None);
+        }
+        let Some(rewritten) = Rewritten::of(row.id) else { return Ok(None) };
         let log = rows.log();
         let is_suspect = log.store().is_suspect(row.id);
         if !is_suspect && rewritten.horizon <= self.swept {

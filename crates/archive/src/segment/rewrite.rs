@@ -159,7 +159,9 @@ impl SegmentRewriter {
         each_entry(&input.reader, |entry| {
             let mut batches = Vec::with_capacity(entry.batches.len());
             for (header, batch) in entry.head.body.batches().iter().zip(&entry.batches) {
-                let kept = batch.location.filter(|_| !is_dead(entry.id.index, batch.fate.offsets(header)));
+                let is_kept =
+                    batch.location.is_some() && !is_dead(entry.id.index, batch.fate.offsets(header));
+                let kept = if is_kept { batch.location } else { None };
                 self.newly_dropped += u64::from(kept != batch.location);
                 self.is_thinned |= kept.is_none();
                 batches.push(kept.map(|location| blocks.batch(location)).transpose()?);

@@ -38,10 +38,10 @@ impl DroppedRuns {
     /// Accounts for an entry of the segment that begins at `first`. Returns `None` if one of its dropped batches continues no run.
     fn take(&mut self, entry: &EntryRow, first: Index) -> Option<()> {
         for (header, batch) in entry.head.body.batches().iter().zip(&entry.batches) {
-            let Some((stream, base)) = batch.fate.place(header.stream).filter(|_| batch.location.is_none())
-            else {
+            if batch.location.is_some() {
                 continue;
-            };
+            }
+            let Some((stream, base)) = batch.fate.place(header.stream) else { continue };
             let run = self
                 .0
                 .remove(&(stream, base))

@@ -23,7 +23,9 @@ pub(super) fn classify(at: At, error: &StoreError) -> Error {
     // A conflict on a create means that the object may exist. The caller reads it back to find out.
     let is_conflict = at.operation == Operation::Create
         && matches!(error, StoreError::AlreadyExists { .. } | StoreError::Precondition { .. });
-    if let Some(class) = response.class().filter(|_| !is_conflict) {
+    if let Some(class) = response.class()
+        && !is_conflict
+    {
         let reason = response.summary;
         return match class {
             ErrorClass::Transient => Error::Unavailable { at, attempts: 1, reason },

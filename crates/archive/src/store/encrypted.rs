@@ -31,8 +31,8 @@ type HeaderSlot = Arc<OnceCell<Header>>;
 impl HeaderCache {
     fn slot(&self, path: &str, is_stale: bool) -> HeaderSlot {
         let [recent, older] = &mut *self.0.lock();
-        let slot =
-            recent.remove(path).or_else(|| older.remove(path)).filter(|_| !is_stale).unwrap_or_default();
+        let cached = recent.remove(path).or_else(|| older.remove(path));
+        let slot = if is_stale { HeaderSlot::default() } else { cached.unwrap_or_default() };
         if recent.len() >= HEADERS_PER_GENERATION {
             *older = std::mem::take(recent);
         }

@@ -120,8 +120,12 @@ fn check_address(region: &str, endpoint: Option<&str>) -> Result<Option<Url>, In
     }
     let parse = |text: &str| {
         // `Url` ignores line breaks, but requests are built from the original text.
-        let url = Url::parse(text).ok().filter(|_| text.parse::<http::Uri>().is_ok());
-        url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(InvalidSetting::Endpoint)
+        match Url::parse(text) {
+            Ok(url) if text.parse::<http::Uri>().is_ok() && matches!(url.scheme(), "http" | "https") => {
+                Ok(url)
+            }
+            _ => Err(InvalidSetting::Endpoint),
+        }
     };
     endpoint.map(parse).transpose()
 }
@@ -226,7 +230,10 @@ pub(super) fn credential_chain(
     bundle: CaBundle,
     clock: &Arc<dyn Clock>,
 ) -> Option<Arc<CredentialChain>> {
-    environment.credentials_provider().filter(|_| !options.anonymous).map(|provider| {
+    if options.anonymous {
+        return None;
+    }
+    environment.credentials_provider().map(|provider| {
         let options = options.clone();
         let build_provider: ProviderFactory = Box::new(move || {
             let options = options.clone();

@@ -319,7 +319,7 @@ impl StoreUrl {
     }
 
     pub(crate) fn directory(&self) -> Option<std::path::PathBuf> {
-        self.url.to_file_path().ok().filter(|_| self.scheme == Scheme::File)
+        if self.scheme == Scheme::File { self.url.to_file_path().ok() } else { None }
     }
 
     /// The server that the options name, without credentials.

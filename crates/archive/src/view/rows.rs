@@ -138,7 +138,7 @@ impl ShardView {
             let tip = rows.tip().end;
             let branch = rows.branch().clone();
             // An error after the end of an ancestor's part does not affect this view.
-            obstacle = rows.obstacle().filter(|_| end.is_none_or(|end| tip < end)).cloned();
+            obstacle = if end.is_none_or(|end| tip < end) { rows.obstacle().cloned() } else { None };
             let start = rows.start().end;
             let end = end.unwrap_or(tip);
             if start > from || (tip < end && obstacle.is_none()) {

@@ -56,7 +56,7 @@ pub(super) fn lay_out(
         let count = u32::try_from(batches.len()).expect("a part is too small for 2^32 batches");
         let raw = Block::encode(&batches);
         drop(batches);
-        let compressor = Some(compressor).filter(|_| *compression == Compression::Zstd);
+        let compressor = (*compression == Compression::Zstd).then_some(compressor);
         let (part, stored) = Part::seal("data block", raw, compressor)?;
         Ok((BlockEntry { part, kind: *kind, batches: count }, stored))
     })?;
@@ -222,7 +222,7 @@ impl SegmentWriter {
             at = range.end;
             let batches = range.map(|number| TableBatch {
                 fate: self.batches[number].fate,
-                location: Some(locations[number]).filter(|_| !self.batches[number].is_dropped),
+                location: (!self.batches[number].is_dropped).then_some(locations[number]),
             });
             entries::encode(entry.id, entry.time, &self.heads[entry.head.clone()], batches, &mut out);
         }
