@@ -366,7 +366,10 @@ impl Client {
 }
 
 fn is_node_specific(error: &Error) -> bool {
-    let code = error.node().filter(|_| !error.is_appended()).and_then(|error| error.code);
+    if error.is_appended() {
+        return false;
+    }
+    let code = error.node().and_then(|error| error.code);
     match code {
         // With a delay, it means that the stream is being restored.
         Some(ErrorCode::Unavailable) => error.retry_after().is_none(),

@@ -89,8 +89,8 @@ impl Nodes {
 
     /// Returns a separate connector for each node, or none if there is only one node.
     pub(crate) fn each(&self) -> impl Iterator<Item = Self> {
-        let hosts = self.hosts.iter().filter(|_| self.is_multi_node);
-        hosts.map(|host| Self { hosts: [host.clone()].into(), next: Arc::default(), ..self.clone() })
+        let hosts = if self.is_multi_node { &self.hosts[..] } else { &[] };
+        hosts.iter().map(|host| Self { hosts: [host.clone()].into(), next: Arc::default(), ..self.clone() })
     }
 
     /// Makes the next connection attempt try this node last.

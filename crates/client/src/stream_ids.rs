@@ -107,7 +107,8 @@ impl StreamIds {
         let mut map = self.0.lock();
         let reads = keys.iter().filter_map(|key| map.current.get(key).or_else(|| map.previous.get(key)));
         let read = reads.max_by_key(|read| read.number)?.clone();
-        let origin = Origin { epoch: read.origin.epoch.filter(|_| read.tail.covers(offset)), ..read.origin };
+        let epoch = if read.tail.covers(offset) { read.origin.epoch } else { None };
+        let origin = Origin { epoch, ..read.origin };
         // A consumer may read once and then commit for months.
         let [_, own] = keys;
         map.insert(own, read);

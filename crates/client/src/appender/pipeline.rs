@@ -332,7 +332,10 @@ impl Pipeline {
     /// failed because they can't be stamped again. If a new epoch is due and some batches are in doubt, those are resent first and the
     /// drain continues.
     pub(super) fn resume(&mut self) -> Option<(Duration, Vec<CompletedBatch>)> {
-        let drain = self.drain.filter(|_| self.in_flight.is_empty() && !self.is_front_in_doubt())?;
+        let drain = self.drain?;
+        if !self.in_flight.is_empty() || self.is_front_in_doubt() {
+            return None;
+        }
         let mut in_doubt = false;
         for batch in &mut self.to_resend {
             // If an earlier batch may still be appended, then so may the copies of this one.
