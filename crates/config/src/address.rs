@@ -108,7 +108,10 @@ fn canonical(address: &str) -> Result<(String, u16), Reason> {
 }
 
 fn host_and_port(address: &str) -> Result<(String, u16), Reason> {
-    let (host, port) = address.rsplit_once(':').filter(|_| !address.ends_with(']')).ok_or(Reason::NoPort)?;
+    if address.ends_with(']') {
+        return Err(Reason::NoPort);
+    }
+    let (host, port) = address.rsplit_once(':').ok_or(Reason::NoPort)?;
     let Some(host) = canonical_host(host) else {
         return Err(if address.parse::<Ipv6Addr>().is_ok() { Reason::NoPort } else { Reason::Host });
     };
@@ -129,8 +132,10 @@ fn canonical_host(host: &str) -> Option<String> {
     }
     if let Some((ip, zone)) = host.split_once('%') {
         let is_interface = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        let ip =
-            ip.parse::<Ipv6Addr>().ok().filter(|_| !zone.is_empty() && zone.bytes().all(is_interface))?;
+        if zone.is_empty() || !zone.bytes().all(is_interface) {
+            return None;
+        }
+        let ip = ip.parse::<Ipv6Addr>().ok()?;
         return Some(format!("{ip}%{zone}"));
     }
     is_dns_name(host).then(|| host.to_ascii_lowercase())

@@ -305,8 +305,8 @@ impl Loader {
         if self.config.is_for_cluster() && !self.sources.contains_key("log.default_acknowledgement") {
             self.config.log.default_acknowledgement = duramen_types::Acknowledgement::Quorum;
         }
-        if let Some(at) =
-            self.encryption_request.take().filter(|_| configured_key(&self.config.archive).is_none())
+        if let Some(at) = self.encryption_request.take()
+            && configured_key(&self.config.archive).is_none()
         {
             let message = "the key is empty, or another archive URL overrides it, so the archive would not be \
                 encrypted; set a key, or remove this one";

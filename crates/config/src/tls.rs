@@ -153,7 +153,9 @@ impl Certificate {
             let loaded = self.files.parse(bytes)?;
             // An expired certificate that is in use already must not keep a removed CA trusted.
             let is_new = loaded.bytes[0] != self.loaded.load().bytes[0];
-            if let Some(problem) = self.files.validity_problem(&loaded).filter(|_| is_new) {
+            if let Some(problem) = self.files.validity_problem(&loaded)
+                && is_new
+            {
                 return Err(problem);
             }
             self.loaded.store(Arc::new(loaded));

@@ -150,7 +150,10 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
         ));
     }
     let mut check = |key: &'static str, address: SocketAddr, lacks: Option<&str>| {
-        if let Some(lacks) = lacks.filter(|_| !address.ip().is_loopback() && !listen.allow_insecure) {
+        if let Some(lacks) = lacks
+            && !address.ip().is_loopback()
+            && !listen.allow_insecure
+        {
             let message = format!(
                 "{address} is reachable from other machines, but is not secured. Set {lacks} (see \
                  docs/operations/security.md), listen on 127.0.0.1, or pass --allow-insecure-listen if the \
@@ -219,7 +222,9 @@ fn peer_addresses(config: &mut Config, found: &mut Vec<(&'static str, String)>) 
 fn kafka_addresses(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let listen = &config.listen;
     let mut taken = vec![("listen.clients", listen.clients), ("listen.admin", listen.admin)];
-    taken.extend(config.is_for_cluster().then(|| ("listen.peers", config.peers_address())));
+    if config.is_for_cluster() {
+        taken.push(("listen.peers", config.peers_address()));
+    }
     for (key, bound, advertise_key, advertised) in [
         ("listen.kafka", &listen.kafka, "listen.advertise_kafka", &listen.advertise_kafka),
         (
