@@ -24,5 +24,5 @@ pub(crate) fn after_copy(status: &MirrorStatus, name: &StreamName, copy: &TopicC
 /// The baseline of one partition of Kafka's topic with this id.
 pub(crate) fn first_uncopied(baseline: &Baseline, topic: Uuid, index: u32) -> Offset {
     let is_same_topic = is_same_id(baseline.source.parse().unwrap_or_default(), topic);
-    baseline.offsets.get(&index).filter(|_| is_same_topic).copied().unwrap_or_default()
+    if is_same_topic { baseline.offsets.get(&index).copied().unwrap_or_default() } else { Offset::default() }
 }

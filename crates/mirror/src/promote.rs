@@ -74,7 +74,9 @@ impl<'a> Promotion<'a> {
         let is_all = names.is_empty();
         copies.retain(|name, _| is_all || names.contains(name));
         let mut warnings = mirror_warnings(&status);
-        warnings.extend(has_other_filters(config, &status).then(|| OTHER_FILTERS.to_owned()));
+        if has_other_filters(config, &status) {
+            warnings.push(OTHER_FILTERS.to_owned());
+        }
         let skipped = status.stored.skipped.keys().filter(|what| is_all && what.starts_with("topic "));
         warnings.extend(skipped.map(|what| format!("{what} is not mirrored")));
         for (name, copy) in &copies {
@@ -289,7 +291,7 @@ impl<'a> Promotion<'a> {
         }
         let topics = self.topics.iter().map(|name| {
             // A mirror that has ended watches no topic, so it needs no offsets.
-            let copy = self.copies.get(name).filter(|_| !self.is_all);
+            let copy = if self.is_all { None } else { self.copies.get(name) };
             (
                 name.clone(),
                 copy.map(|copy| baseline::after_copy(&self.status.stored, name, copy)).unwrap_or_default(),

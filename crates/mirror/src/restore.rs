@@ -163,7 +163,10 @@ impl Restore {
     /// A copy with a pending trim can exceed its size limit, and Kafka would then delete the oldest records at once.
     fn fit_size_limit(&mut self, largest_partition: u64) {
         let RestorePlan { settings, warnings, .. } = &mut self.plan;
-        let size_limit = limit(settings, RETENTION_BYTES).filter(|_| has_policy(settings, "delete"));
+        if !has_policy(settings, "delete") {
+            return;
+        }
+        let size_limit = limit(settings, RETENTION_BYTES);
         let Some(size_limit) = size_limit.filter(|size_limit| *size_limit < largest_partition) else {
             return;
         };
@@ -180,14 +183,19 @@ impl Restore {
     /// Kafka's retention goes by record timestamps, so it could delete the restored records at once.
     fn fit_retention(&mut self, oldest_timestamp: Option<u64>) {
         let RestorePlan { settings, warnings, .. } = &mut self.plan;
-        let retention = limit(settings, RETENTION_MS).filter(|_| has_policy(settings, "delete"));
+        if !has_policy(settings, "delete") {
+            return;
+        }
+        let retention = limit(settings, RETENTION_MS);
         let Some((retention, oldest)) = retention.zip(oldest_timestamp) else { return };
         let age = (SystemClock::new().now().as_micros() / 1000).saturating_sub(oldest);
         let needed = age + GRACE_MS;
         if self.chosen_settings.contains_key(RETENTION_MS) {
-            warnings.extend((age > retention).then(|| {
-                "Kafka will delete the restored records that are older than retention.ms".to_owned()
-            }));
+            if age > retention {
+                warnings.push(
+                    "Kafka will delete the restored records that are older than retention.ms".to_owned(),
+                );
+            }
         } else if needed > retention {
             settings.insert(RETENTION_MS.to_owned(), needed.to_string());
             warnings.push(format!("retention.ms is raised to {needed}, so that the oldest records stay for a day; set it back to {retention} later"));

@@ -79,7 +79,7 @@ pub(crate) fn substitutes(ours: &Settings, theirs: &Settings) -> Settings {
     if starts_compaction || has_policy(theirs, "delete") {
         for name in [RETENTION_MS, RETENTION_BYTES] {
             let [old, new] =
-                [ours, theirs].map(|side| limit(side, name).filter(|_| has_policy(side, "delete")));
+                [ours, theirs].map(|side| if has_policy(side, "delete") { limit(side, name) } else { None });
             let longest = old.zip(new).map(|(old, new)| old.max(new));
             if longest != limit(theirs, name) {
                 keep(name, longest.map(|value| value.to_string()).as_deref().unwrap_or(UNLIMITED_RETENTION));

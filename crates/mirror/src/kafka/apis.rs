@@ -73,8 +73,12 @@ pub(super) fn decode<R: Api>(frame: &Bytes, version: i16) -> Option<R::Response>
         Walker { rest: frame, version, is_flexible: R::Response::header_version(version) >= 1, items: 0 };
     walker.structure(&[])?;
     let mut body = frame.slice_ref(walker.rest);
-    walker.structure(R::LAYOUT).filter(|()| walker.rest.is_empty())?;
-    R::Response::decode(&mut body, version).ok().filter(|_| body.is_empty())
+    walker.structure(R::LAYOUT)?;
+    if !walker.rest.is_empty() {
+        return None;
+    }
+    let response = R::Response::decode(&mut body, version).ok()?;
+    body.is_empty().then_some(response)
 }
 
 /// For fuzzers: decodes the bytes as every response, and as fetched batches. Returns how many of those attempts have succeeded.

@@ -58,7 +58,9 @@ impl Fetched {
                 aborting.insert(producer);
             }
             let is_aborted = batch.transaction.is_some_and(|producer| aborting.contains(&producer));
-            if let Some(producer) = batch.transaction.filter(|_| batch.is_control) {
+            if let Some(producer) = batch.transaction
+                && batch.is_control
+            {
                 aborting.remove(&producer);
             }
             let is_committed = !is_aborted && !batch.is_control && batch.count > 0;
@@ -135,9 +137,9 @@ impl<'a> RecordReader<'a> {
             if is_committed {
                 for record in &batch.open()?.records(batch.offsets.start)? {
                     let record = record?;
-                    self.records.extend(
-                        self.unread.contains(&record.offset).then(|| (record.offset, record.to_record())),
-                    );
+                    if self.unread.contains(&record.offset) {
+                        self.records.push_back((record.offset, record.to_record()));
+                    }
                 }
             }
             self.unread.start = self.unread.start.max(batch.offsets.end);

@@ -85,13 +85,12 @@ impl SourceTopic {
                 epoch: partition.leader_epoch,
             })
         });
-        Ok(Self {
-            id: topic.topic_id,
-            replication_factor: replicas
-                .filter(|_| is_complete)
-                .ok_or_else(|| omitted(format!("partitions of topic {name}")))?,
-            leaders: leaders.collect(),
-        })
+        match replicas {
+            Some(replication_factor) if is_complete => {
+                Ok(Self { id: topic.topic_id, replication_factor, leaders: leaders.collect() })
+            }
+            _ => Err(omitted(format!("partitions of topic {name}"))),
+        }
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) async fn prepare(
         Some(_) => planner.use_existing_topic().await?,
         None => planner.use_new_topic().await?,
     }
-    planner.check_target_is_copied(id.filter(|_| !is_resumed)).await?;
+    planner.check_target_is_copied(if is_resumed { None } else { id }).await?;
     planner.choose_settings()?;
     retry(async || planner.choose_groups().await).await?;
     retry(async || planner.check_other_groups().await).await?;

@@ -116,7 +116,9 @@ impl<'a> PartitionWriter<'a> {
 
     /// Returns whether any records are left.
     async fn fill(&mut self) -> Result<bool> {
-        while let Some(source) = self.source.as_mut().filter(|_| self.queued_bytes < self.batch_bytes) {
+        while let Some(source) = self.source.as_mut()
+            && self.queued_bytes < self.batch_bytes
+        {
             let Some(batch) = source.next_batch().await? else {
                 self.source = None;
                 break;

@@ -137,7 +137,8 @@ impl Lane<'_> {
         let wanted =
             Vec::from_iter(partitions.iter().filter(|(partition, _)| !findings.contains_key(partition)));
         let positions = wanted.iter().map(|(partition, position)| {
-            let last = position.tail.previous().filter(|_| position.validation == Validation::LastBatch);
+            let last =
+                if position.validation == Validation::LastBatch { position.tail.previous() } else { None };
             (partition, position.leader.epoch, last.unwrap_or(position.tail))
         });
         let wait = MAX_FETCH_WAIT.min(self.session.retry_delay());

@@ -175,7 +175,10 @@ impl<'a> Cycles<'a> {
     async fn check_watermarks(&self) -> Result {
         let Some(cycle) = &self.cycle else { return Ok(()) };
         let current = self.read_watermarks().await.unwrap_or_default();
-        for (partition, end) in current.iter().filter(|_| cycle.is_valid_in(&self.view)) {
+        if !cycle.is_valid_in(&self.view) {
+            return Ok(());
+        }
+        for (partition, end) in &current {
             if let Some(earlier) = cycle.watermarks.get(partition).filter(|earlier| *earlier > end) {
                 let detail =
                     format!("the high watermark of {partition} has gone back from {earlier} to {end}");

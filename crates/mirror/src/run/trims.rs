@@ -124,7 +124,10 @@ async fn decide(
     let Some(first) = reader(ReadFrom::Earliest).next().await?.filter(|first| first.offset < start) else {
         return Ok(Decision::Trim);
     };
-    let Some(retention) = limit(&topic.settings, RETENTION_MS).filter(|_| topic.allows_deletion()) else {
+    if !topic.allows_deletion() {
+        return Ok(Decision::Defer);
+    }
+    let Some(retention) = limit(&topic.settings, RETENTION_MS) else {
         return Ok(Decision::Defer);
     };
     // The brokers' clocks may be ahead.
