@@ -23,7 +23,9 @@ pub(crate) async fn watch(
     while !local.closing.is_cancelled() {
         let renewing = Arc::clone(&certificate);
         let error = local.blocking.run(move || renewing.renew().err()).await.ok().flatten();
-        if let Some(reason) = error.as_ref().filter(|_| error != logged) {
+        if let Some(reason) = error.as_ref()
+            && error != logged
+        {
             tracing::error!(reason, "failed to reload the TLS certificate; keeping the old certificate");
         }
         failures += u32::from(error.is_some());

@@ -202,12 +202,15 @@ impl Cluster {
     /// The shard's voters, as far as this node can tell. Its replica may be dormant.
     pub(crate) fn voters_of(&self, shard: &Shard) -> BTreeSet<ReplicaId> {
         let shards = &self.local.shards;
-        match shards.placement().filter(|_| shards.serving(shard.id).is_none()) {
-            None => shard.replica_set().voters,
-            Some(map) => match self.router.report_of(shard.id) {
+        if let Some(map) = shards.placement()
+            && shards.serving(shard.id).is_none()
+        {
+            match self.router.report_of(shard.id) {
                 Some(report) => report.replica_set().voters,
                 None => map.shards[&shard.id].voters.clone(),
-            },
+            }
+        } else {
+            shard.replica_set().voters
         }
     }
 
@@ -265,7 +268,8 @@ impl Cluster {
         member.self_check.check_agreed(shard)?;
         member.self_check.check_takes_part(shard)?;
         let voters = shard.voters();
-        if let Some(map) = self.local.shards.placement().filter(|_| !member.roster.voter_target.is_growing())
+        if let Some(map) = self.local.shards.placement()
+            && !member.roster.voter_target.is_growing()
         {
             return check_placed(&map, shard.id, voters);
         }

@@ -43,9 +43,8 @@ impl Decoding {
     }
 
     pub(crate) fn registry_of(&self, tenant: &TenantName) -> Option<Arc<Registry>> {
-        self.registry
-            .clone()
-            .filter(|_| self.tenants.iter().any(|name| name == "*" || name == tenant.as_str()))
+        let registry = self.registry.clone()?;
+        self.tenants.iter().any(|name| name == "*" || name == tenant.as_str()).then_some(registry)
     }
 
     /// Decodes the keys and values of records. It returns fewer results if their text is large, but at least one.
@@ -169,7 +168,10 @@ fn describe(id: Option<u32>, result: TextResult) -> Box<Decoded> {
 /// The number in a key from Kafka's serialisers for integers, unless the key is printable text.
 fn integer(key: &[u8]) -> Option<Box<Decoded>> {
     let is_printable = |text: &str| !text.contains(|c: char| c.is_control() && !c.is_whitespace());
-    let number = big_endian(key).filter(|_| !str::from_utf8(key).is_ok_and(is_printable))?;
+    let number = big_endian(key)?;
+    if str::from_utf8(key).is_ok_and(is_printable) {
+        return None;
+    }
     let mut decoded = Box::<Decoded>::default();
     decoded.format = Some(if key.len() == 4 { "int32" } else { "int64" });
     decoded.json = Some(number.to_string());

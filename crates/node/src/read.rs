@@ -160,7 +160,10 @@ impl ReadSession {
             }
             // The wait at the tail may be long, so release the buffers and the permit.
             self.source.release();
-            let woken = woken.filter(|_| self.follow)?;
+            let woken = woken?;
+            if !self.follow {
+                return None;
+            }
             if let Some(error) = self.extent().outage() {
                 return Some(Err(error));
             }

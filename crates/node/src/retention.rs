@@ -89,8 +89,7 @@ impl Retention {
 
     /// Returns once every period has an end.
     async fn load_archived_downtime(&self) {
-        let Some(archive) = self.local.archive.as_ref().filter(|_| self.local.description.cut.is_some())
-        else {
+        let (Some(archive), Some(_)) = (&self.local.archive, &self.local.description.cut) else {
             *self.archived_downtime.lock() = Some(ArchivedDowntime::default());
             return;
         };
@@ -201,7 +200,7 @@ impl Retention {
         found: &mut SearchPositions,
         unavailable: &mut BTreeSet<ShardId>,
     ) -> Result<()> {
-        let cutoff = cutoff.filter(|_| !self.cluster.has_wrong_clock());
+        let cutoff = if cutoff.is_some() && self.cluster.has_wrong_clock() { None } else { cutoff };
         let known = found.entry(stream.id).or_default();
         let to = TrimSearch { reads: &self.reads, shard, stream, known }.run(cutoff).await?;
         if to > stream.trimmed && self.has_same_limits(shard, stream, unavailable).await? {

@@ -117,7 +117,8 @@ impl Router {
             loop {
                 // The shard may have moved here since the caller chose its route.
                 let leads = self.shards.get(shard).is_some_and(|shard| shard.is_leader());
-                if let Some(peers) = self.peers.as_ref().filter(|_| !leads)
+                if let Some(peers) = self.peers.as_ref()
+                    && !leads
                     && let Some(response) = self.try_voters(peers, shard, method, &request).await?
                 {
                     return Ok(response);

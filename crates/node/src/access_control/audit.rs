@@ -145,7 +145,7 @@ impl AuditTrail {
             ..
         } = entry;
         // The span of the request has its id, and the stream with its tenant.
-        let tenant = tenant.as_ref().filter(|_| stream.is_none());
+        let tenant = if stream.is_none() { tenant.as_ref() } else { None };
         tracing::info!(target: "audit", act, actor, certificate, tenant, cursor, restore_point, token, to, count, detail, from, outcome, "audit");
         if self.store.mode == Tokens::Off {
             return;

@@ -103,7 +103,7 @@ impl Access {
         {
             return Err(self.rejection(invalid, caller.from));
         }
-        let token = found.as_ref().ok().filter(|_| is_required);
+        let token = if is_required { found.as_ref().ok() } else { None };
         let mut call_permit = None;
         if caller.entrance == Entrance::Clients {
             let call_permit = call_permit.insert(self.quotas.open_call(token.map(|token| token.hash))?);
@@ -243,5 +243,8 @@ impl Access {
 
 fn bearer(header: &[u8]) -> Option<TokenHash> {
     let (scheme, token) = std::str::from_utf8(header).ok()?.split_once(' ')?;
-    Secret::parse(token).ok().filter(|_| scheme.eq_ignore_ascii_case("bearer")).map(|secret| secret.hash())
+    if !scheme.eq_ignore_ascii_case("bearer") {
+        return None;
+    }
+    Secret::parse(token).ok().map(|secret| secret.hash())
 }

@@ -238,7 +238,10 @@ impl Quotas {
         tenant: &TenantName,
         count: u32,
     ) -> Result<Option<OwnedMutexGuard<()>>> {
-        let Some(max) = self.limit(tenant, Limit::Streams).filter(|_| count > 0) else { return Ok(None) };
+        if count == 0 {
+            return Ok(None);
+        }
+        let Some(max) = self.limit(tenant, Limit::Streams) else { return Ok(None) };
         let alone = Arc::clone(&self.tenant(tenant).creating).lock_owned().await;
         if self.catalog.count_streams(tenant).await? + u64::from(count) > max {
             return Err(self.limit_error(tenant, Limit::Streams, max, None));
@@ -317,13 +320,10 @@ impl Quotas {
 
         let mut expiring = Vec::new();
         self.used.lock().retain(|hash, last| {
-            let token = self
-                .store
-                .known
-                .read()
-                .find(hash, HybridTime::ZERO)
-                .ok()
-                .filter(|_| now.since(*last) < IN_USE_DURATION);
+            if now.since(*last) >= IN_USE_DURATION {
+                return false;
+            }
+            let token = self.store.known.read().find(hash, HybridTime::ZERO).ok();
             expiring.extend(token.as_ref().and_then(|token| Some((token.expires?, token.name.to_string()))));
             token.is_some()
         });

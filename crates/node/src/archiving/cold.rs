@@ -376,7 +376,9 @@ impl ColdReader {
         let found = match next.map_err(|_| self.context.store_timeout())? {
             Ok(found) => found,
             Err(error) => {
-                if let Some(rest) = self.rest.as_ref().filter(|_| error.missing().is_some()) {
+                if let Some(rest) = self.rest.as_ref()
+                    && error.missing().is_some()
+                {
                     return Err(rest.clone());
                 }
                 let mut error = self.context.past_read_error(&error, None).await;

@@ -88,7 +88,10 @@ impl Context {
 
     /// The same for a history that may be partial. An object that a restore didn't download gives the error `rest`.
     pub(super) fn partial_read_error(&self, error: &HistoryError, rest: Option<&Error>) -> Error {
-        rest.filter(|_| error.missing().is_some()).cloned().unwrap_or_else(|| self.read_error(error))
+        match rest {
+            Some(rest) if error.missing().is_some() => rest.clone(),
+            _ => self.read_error(error),
+        }
     }
 
     /// Like [`Self::partial_read_error`], but a segment that expiry has deleted during the read is no corruption.

@@ -145,8 +145,9 @@ impl LagTracker {
         let progress = shard.view.progress();
         let entries = progress.user_end.since(self.archived_end(shard));
         let backlog = *self.backlog(shard.id).lock();
-        let Some(backlog) = backlog.filter(|_| entries > 0) else {
-            return Lag { entries, ..Lag::default() };
+        let backlog = match backlog {
+            Some(backlog) if entries > 0 => backlog,
+            _ => return Lag { entries, ..Lag::default() },
         };
         let clock = self.context.clock.wall();
         let age = |oldest: Oldest| {

@@ -153,7 +153,9 @@ impl Horizon {
             tracing::debug!(%error, "failed to read the archive's retention horizon");
         }
         *self.read_at.lock() = Some(now);
-        if let Some(detail) = self.expiry_error().filter(|_| before.is_none()) {
+        if let Some(detail) = self.expiry_error()
+            && before.is_none()
+        {
             tracing::warn!(detail, "archive expiry keeps less history than this node needs");
         }
     }

@@ -179,7 +179,9 @@ impl Cluster {
 
     /// The archive's status, with the progress that the leaders of remote shards report now.
     pub(crate) async fn archive_status(&self) -> Result<ArchiveStatus> {
-        if let Some(member) = self.member.as_ref().filter(|_| self.local.shards.placement().is_some()) {
+        if let Some(member) = self.member.as_ref()
+            && self.local.shards.placement().is_some()
+        {
             member.exchange.run_once().await;
         }
         let mut status = self.local.archive()?.status();
@@ -286,7 +288,9 @@ impl Cluster {
             match attempt().await {
                 Ok(()) => break,
                 Err(error) => {
-                    if let Some(member) = self.member.as_ref().filter(|_| self.local.shards.has_placement()) {
+                    if let Some(member) = self.member.as_ref()
+                        && self.local.shards.has_placement()
+                    {
                         member.exchange.run_once().await;
                     }
                     // Leaders also move in a healthy cluster, for example when they are rebalanced after a restart.

@@ -94,6 +94,9 @@ fn with_host(address: String, peer_address: &str) -> Option<String> {
     let wildcard =
         |address: &str| address.parse::<SocketAddr>().ok().filter(|address| address.ip().is_unspecified());
     let Some(bound) = wildcard(&address) else { return Some(address) };
-    let (host, _) = peer_address.rsplit_once(':').filter(|_| wildcard(peer_address).is_none())?;
+    if wildcard(peer_address).is_some() {
+        return None;
+    }
+    let (host, _) = peer_address.rsplit_once(':')?;
     Some(format!("{host}:{}", bound.port()))
 }

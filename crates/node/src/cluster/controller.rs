@@ -45,10 +45,10 @@ impl Controller {
         let mut pause = INTERVAL;
         loop {
             sleep(std::mem::replace(&mut pause, INTERVAL)).await;
-            let Some(map) = self.local.shards.placement().filter(|_| self.local.shards.meta().is_leader())
-            else {
+            let Some(map) = self.local.shards.placement() else { continue };
+            if !self.local.shards.meta().is_leader() {
                 continue;
-            };
+            }
             let input = (map.version, self.observe(&map));
             if map.shards.values().any(|shard| shard.moving_to().is_some()) {
                 pause = BUSY_INTERVAL;

@@ -331,7 +331,9 @@ impl StatusExchange {
         }
         self.follow_levels(&other, levels).await?;
         self.self_check.check_up_to_date(&other)?;
-        if let Some(start) = other.cut.filter(|_| other.cluster == Some(self.peers.me.cluster)) {
+        if let Some(start) = other.cut
+            && other.cluster == Some(self.peers.me.cluster)
+        {
             // After an accepted tail loss, this precedes any election that the two nodes take part in.
             self.local.begin_history(start).await?;
         }

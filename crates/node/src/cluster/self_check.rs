@@ -174,14 +174,16 @@ impl SelfCheck {
     /// Rejects requests if this node has started a new log at a member's address. A wiped bootstrap node does that if no archive stops it.
     pub(super) fn check_not_missed(&self) -> api::Result<()> {
         let missed = self.state.lock().missed.filter(|(_, until)| self.local.uptime() < *until);
-        match missed.filter(|_| !self.local.has_archive() && self.local.shards.meta().voters() == 1) {
-            Some((cluster, _)) => Err(Error::new(
-                Code::Unavailable,
-                format!(
-                    "cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"
-                ),
-            )),
-            None => Ok(()),
+        match missed {
+            Some((cluster, _)) if !self.local.has_archive() && self.local.shards.meta().voters() == 1 => {
+                Err(Error::new(
+                    Code::Unavailable,
+                    format!(
+                        "cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"
+                    ),
+                ))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -202,7 +204,8 @@ impl SelfCheck {
         let clocks = self.state.lock().clocks.clone();
         // An unreachable voter counts as agreeing, and so does this node.
         let lead = |voter: &ReplicaId| {
-            clocks.get(voter).copied().filter(|_| !self.peers.is_silent_for(*voter, UNREACHABLE_AFTER))
+            let lead = *clocks.get(voter)?;
+            (!self.peers.is_silent_for(*voter, UNREACHABLE_AFTER)).then_some(lead)
         };
         rules::clock_error(voters.iter().map(|voter| lead(voter).unwrap_or_default()).collect())
     }

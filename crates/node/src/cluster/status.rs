@@ -228,7 +228,7 @@ impl Cluster {
                 ),
                 None => (None, None, None),
             };
-            let own = self.member.as_ref().filter(|_| *replica == me).map(|_| &self.router.zone);
+            let own = (self.member.is_some() && *replica == me).then_some(&self.router.zone);
             let zone = own.or_else(|| Some(&peer?.greeting.as_ref()?.zone)).filter(|zone| !zone.is_empty());
             MemberStatus {
                 zone: zone.cloned(),

@@ -97,7 +97,9 @@ fn windows_in(
                 // A node of the cluster before a restore never returns.
                 WindowState::Open | WindowState::GivenUp => WindowFate::GivenUp,
             };
-            all.extend(is_wanted(fate).then(|| status(state.shard(), *term, window, fate)).flatten());
+            if is_wanted(fate) {
+                all.extend(status(state.shard(), *term, window, fate));
+            }
         }
     }
     all.sort_by_key(|window| window.time);

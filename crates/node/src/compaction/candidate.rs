@@ -82,7 +82,8 @@ impl Candidate {
         if !policy.min_lag.is_zero() {
             cutoff = cutoff.min(aged.before(policy.min_lag));
         }
-        let retention = stream.config.retention.age_seconds.filter(|_| topic.config.allows_deletion());
+        let retention =
+            if topic.config.allows_deletion() { stream.config.retention.age_seconds } else { None };
         Some(Self {
             shard: Arc::clone(shard),
             id,
@@ -243,14 +244,18 @@ impl Candidate {
         let shard = (&self.shard).into();
         let mut end = reads.first_after(&shard, &self.name, &self.layout, dirty.clone(), self.cutoff).await?;
         let mut whole_entries_end = end;
-        if let Some(last) = end.previous().filter(|_| end == dirty.end) {
+        if let Some(last) = end.previous()
+            && end == dirty.end
+        {
             let newest = self.batch_at(reads, last).await?;
             let just_before = newest.time.before(Duration::from_micros(1));
             end = newest.base.max(dirty.start);
             whole_entries_end =
                 reads.first_after(&shard, &self.name, &self.layout, dirty.start..end, just_before).await?;
         }
-        if let Some(image) = self.image.as_ref().filter(|_| end == dirty.start) {
+        if let Some(image) = self.image.as_ref()
+            && end == dirty.start
+        {
             whole_entries_end = image.summary.whole_entries_end;
         }
         Ok((end, whole_entries_end))

@@ -25,7 +25,9 @@ impl Leaders {
         let mut layout = Layout::new(&Vec::from_iter(kept));
         for (shard, able) in candidates.iter().enumerate() {
             let best = able.iter().min_by_key(|node| (layout.count(**node), layout.crowding(shard, **node)));
-            if let Some(best) = best.filter(|_| layout.sets[shard].is_empty()) {
+            if let Some(best) = best
+                && layout.sets[shard].is_empty()
+            {
                 layout.add(shard, *best);
             }
         }

@@ -46,6 +46,6 @@ pub(crate) fn meta_voters(map: &PlacementMap, seen: &Observation, current: &Node
     let must_survive_a_zone = 2 * map.zone_limit < map.factor;
     let five = choose(5).filter(|voters| !must_survive_a_zone || map.largest_zone(voters) <= 2);
     // A new cluster accepts changes as soon as it has two nodes.
-    let two = || choose(2).filter(|_| current.len() <= 2);
+    let two = || if current.len() <= 2 { choose(2) } else { None };
     five.or_else(|| choose(3)).or_else(two).unwrap_or_else(|| current.clone())
 }

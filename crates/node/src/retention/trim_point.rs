@@ -214,7 +214,10 @@ impl TrimSearch<'_> {
         };
         // Entries in a gap between the archive and the hot index have an unknown size, so nothing is trimmed while there is one.
         let is_known = indexed.offset > first && !shard.has_gap();
-        let Some(archive) = reads.local.archive.as_ref().filter(|_| is_known) else { return Ok(first) };
+        if !is_known {
+            return Ok(first);
+        }
+        let Some(archive) = &reads.local.archive else { return Ok(first) };
         match limit {
             Limit::Later(time) => {
                 let kept = archive.cold.first_later(shard.id, piece, first..indexed.offset, time).await?;

@@ -107,8 +107,8 @@ pub(super) async fn join(opener: &Opener<'_>, transport: &dyn Transport) -> Resu
             status.report(&format!("it is waiting to join a cluster at {}: {reason}", addresses.join(",")));
         }
         let now = clock.monotonic();
-        if let Some(reason) =
-            waits_for.filter(|_| last_warning.is_none_or(|at| now.saturating_sub(at) > WARNING_INTERVAL))
+        if let Some(reason) = waits_for
+            && last_warning.is_none_or(|at| now.saturating_sub(at) > WARNING_INTERVAL)
         {
             tracing::warn!(join = addresses.join(","), reason, "waiting for a cluster to join");
             last_warning = Some(now);

@@ -128,13 +128,19 @@ impl Opener<'_> {
                 .map_err(|fenced| StartError::Other(fenced.to_string()))
         });
         let peers = peers.transpose()?;
-        let archived_entries = binding.as_ref().filter(|_| peers.is_some()).map(|binding| {
-            Arc::new(ArchivedEntries::new(binding.store.clone(), binding.branch.clone(), self.blocking))
-        });
+        let archived_entries = match &binding {
+            Some(binding) if peers.is_some() => Some(Arc::new(ArchivedEntries::new(
+                binding.store.clone(),
+                binding.branch.clone(),
+                self.blocking,
+            ))),
+            _ => None,
+        };
         let wal = match self.open_wal(&description, is_member, archived_entries.as_ref()).await {
             Ok(wal) => wal,
+            Err(error) if !is_member => return Err(error),
             Err(error) => {
-                let reason = error.corruption().filter(|_| is_member).ok_or(error)?;
+                let reason = error.corruption().ok_or(error)?;
                 return Ok(Attempt::Corrupt { cluster, replica, reason });
             }
         };
@@ -231,7 +237,10 @@ impl Opener<'_> {
             )
             .into());
         }
-        for shard in (0..=description.shards).map(ShardId::new).filter(|_| is_member) {
+        if !is_member {
+            return Ok(wal);
+        }
+        for shard in (0..=description.shards).map(ShardId::new) {
             let reader =
                 EntryReader { shard, wal: wal.clone(), blocking: self.blocking, archive: archive.cloned() };
             check_member_replica(&reader, &**disk, &self.directory.checkpoint()).await?;

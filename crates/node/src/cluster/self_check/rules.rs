@@ -63,9 +63,9 @@ impl Histories {
             let has_result = |voter: &ReplicaId| self.agrees.get(&(shard, *voter)) == Some(&result);
             voters.iter().copied().filter(has_result).collect::<Vec<_>>()
         });
-        match different.first().filter(|_| same.len() < voters.len() / 2) {
-            Some(other) => self.disputed.insert(shard, *other),
-            None => self.disputed.remove(&shard),
+        match different.first() {
+            Some(other) if same.len() < voters.len() / 2 => self.disputed.insert(shard, *other),
+            _ => self.disputed.remove(&shard),
         };
         (different.len() > voters.len() / 2).then_some(Fence::Contradicted { shard })
     }
