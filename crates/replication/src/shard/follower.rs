@@ -167,7 +167,9 @@ impl Shard {
         if self.tail_guard.is_suspect() {
             return Err(Rejection::SuspectTail);
         }
-        if let Some(peers) = self.peers.as_ref().filter(|_| self.is_contradicted_by(&request)) {
+        if let Some(peers) = self.peers.as_ref()
+            && self.is_contradicted_by(&request)
+        {
             return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
         // A leader's appends leave its whole reserve free. A follower with an equally full disk must be able to accept them.
@@ -209,7 +211,9 @@ impl Shard {
         let applied = self.view.state.read().applied();
         let is_contradicted =
             applied.is_some_and(|own| state.term_at(own.index).is_some_and(|term| term != own.term));
-        if let Some(peers) = self.peers.as_ref().filter(|_| is_contradicted) {
+        if let Some(peers) = self.peers.as_ref()
+            && is_contradicted
+        {
             return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
         // The shard stalls until its checkpoint is written. That needs free space, whereas a reservation also counts preallocated segments.

@@ -92,11 +92,10 @@ impl LeaderLease {
     fn observe(&self, peers: Option<&Peers>) -> Option<Observation> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (matched, heard) = metrics
-            .replication
-            .as_ref()
-            .zip(metrics.heartbeat.as_ref())
-            .filter(|_| metrics.state.is_leader())?;
+        if !metrics.state.is_leader() {
+            return None;
+        }
+        let (matched, heard) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref())?;
         let is_supported =
             |node| peers.is_some_and(|peers| peers.capabilities_of(ReplicaId::new(node)).quiet_shards);
         let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);

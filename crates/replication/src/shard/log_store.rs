@@ -293,9 +293,11 @@ impl RaftLogStorage<ShardRaft> for LogStore {
             let id: EntryId = entry_id(&entry.log_id);
             records.push(Record::Entry { shard: self.shard, id, payload: to_log(&entry).payload().clone() });
             if let EntryPayload::Normal(proposal) = &entry.payload {
-                let window = self.window.as_ref().filter(|_| proposal.is_own());
-                replicated
-                    .extend(window.map(|window| (id, proposal.clone(), window.logged(id, &proposal.entry))));
+                if let Some(window) = &self.window
+                    && proposal.is_own()
+                {
+                    replicated.push((id, proposal.clone(), window.logged(id, &proposal.entry)));
+                }
                 proposals.push(proposal.clone());
             }
             self.unapplied.push(entry);
@@ -303,10 +305,12 @@ impl RaftLogStorage<ShardRaft> for LogStore {
         }
         let completion = Box::new(move |result: Result<(), duramen_wal::Error>| {
             // These acknowledgements survive a power cut of this node: the entry is either committed later, or displaced and rescued.
-            for (id, proposal, within) in replicated.into_iter().filter(|_| result.is_ok()) {
-                match within.filter(|within| Instant::now() <= within.until) {
-                    Some(within) => proposal.acknowledge_provisionally(id, within.bases),
-                    None => proposal.synced(),
+            if result.is_ok() {
+                for (id, proposal, within) in replicated {
+                    match within.filter(|within| Instant::now() <= within.until) {
+                        Some(within) => proposal.acknowledge_provisionally(id, within.bases),
+                        None => proposal.synced(),
+                    }
                 }
             }
             callback.io_completed(result.map_err(io_error));

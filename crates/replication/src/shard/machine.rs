@@ -356,7 +356,10 @@ impl Machine {
     /// cluster a follower may have to install it, so it is the last purged entry, which is certainly archived.
     fn reference(&self) -> SnapshotMetaOf<ShardRaft> {
         let purged = self.purging.or_else(|| self.checkpoints.purged(self.view.state.read().shard()));
-        let last = purged.filter(|_| self.others.is_some()).map(log_id).or_else(|| self.applied());
+        let last = match purged {
+            Some(purged) if self.others.is_some() => Some(log_id(purged)),
+            _ => self.applied(),
+        };
         self.reference_to(last)
     }
 

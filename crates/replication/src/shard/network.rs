@@ -87,7 +87,10 @@ impl RaftNetworkFactory<ShardRaft> for RaftNetwork {
 impl RaftClient {
     /// The position of an empty request with which replication waits before a corrupt entry; `None` for any other request.
     fn stall_position(&self, request: &AppendEntriesRequest<ShardRaft>) -> Option<RaftLogId> {
-        let prev = request.prev_log_id.filter(|_| request.entries.is_empty())?;
+        if !request.entries.is_empty() {
+            return None;
+        }
+        let prev = request.prev_log_id?;
         let corrupt = self.network.wal.as_ref()?.unreadable(self.network.shard)?;
         (prev.index() < corrupt.id.index.get()).then_some(prev)
     }
@@ -158,12 +161,13 @@ impl RaftClient {
     ) -> Response {
         let shortened = self.without_known_entries(request);
         let sent = shortened.as_ref().unwrap_or(request);
-        let _permit = match self.network.peers.as_ref().filter(|_| is_catching_up(sent)) {
-            Some(peers) => peers.catch_up_permit(self.to).await,
-            None => None,
+        let _permit = match &self.network.peers {
+            Some(peers) if is_catching_up(sent) => peers.catch_up_permit(self.to).await,
+            _ => None,
         };
         let response = self.send_entries(sent, is_bulk).await?;
-        *self.stalled_at.lock() = stall.filter(|_| matches!(response, AppendEntriesResponse::Success));
+        *self.stalled_at.lock() =
+            if matches!(response, AppendEntriesResponse::Success) { stall } else { None };
         if shortened.is_none() || !matches!(response, AppendEntriesResponse::Conflict) {
             return Ok(response);
         }
@@ -188,8 +192,9 @@ impl RaftClient {
     }
 
     async fn send_entries(&self, request: &AppendEntriesRequest<ShardRaft>, is_bulk: bool) -> Response {
-        let Some(peers) = self.network.peers.as_ref().filter(|_| is_bulk) else {
-            return Ok(self.send(request, APPEND_ENTRIES_TIMEOUT).await?);
+        let peers = match &self.network.peers {
+            Some(peers) if is_bulk => peers,
+            _ => return Ok(self.send(request, APPEND_ENTRIES_TIMEOUT).await?),
         };
         let response = peers
             .send_bulk(self.to, append_chunks(self.network.shard, request), APPEND_ENTRIES_TIMEOUT)

@@ -206,9 +206,11 @@ impl Proposal {
         let Some(proposer) = &self.proposer else { return };
         let mut resources = proposer.resources.lock();
         for (share, part) in parts(std::mem::take(&mut resources.shares), &bases) {
-            match part.iter().copied().collect::<Option<Vec<_>>>().filter(|_| share.waiting.is_local) {
-                Some(bases) => share.waiting.tell_ahead(id, self.entry.head().time, &bases),
-                None => resources.shares.push(share),
+            match part.iter().copied().collect::<Option<Vec<_>>>() {
+                Some(bases) if share.waiting.is_local => {
+                    share.waiting.tell_ahead(id, self.entry.head().time, &bases)
+                }
+                _ => resources.shares.push(share),
             }
         }
         resources.predicted = bases;

@@ -18,7 +18,7 @@ use crate::index::HotIndex;
 
 /// The last entry of a snapshot whose installation the WAL has announced, if the Raft log doesn't reach that entry.
 fn announced(shard: ShardId, context: &ShardContext) -> Option<EntryId> {
-    announced_in(&context.wal, shard).filter(|_| context.peers.is_some())
+    if context.peers.is_some() { announced_in(&context.wal, shard) } else { None }
 }
 
 fn announced_in(wal: &Wal, shard: ShardId) -> Option<EntryId> {

@@ -63,7 +63,10 @@ impl Shard {
     ///
     /// A leader without a lease can't propose the entry. It retries until a later upload or a later term announces the position anyway.
     pub fn note_archived(&self, manifest: Option<ManifestNumber>, end: Index) {
-        let Some(manifest) = manifest.filter(|_| self.has_peers()) else { return };
+        let Some(manifest) = manifest else { return };
+        if !self.has_peers() {
+            return;
+        }
         let jobs = self.jobs.downgrade();
         let propose = move || {
             let (sender, outcome) = oneshot::channel();

@@ -344,7 +344,9 @@ impl Sequencer {
 
     /// Proposes the entry. The first user entry after a restore is preceded by a leader epoch, which records the restored tails.
     async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, mut permit: Permit) {
-        if let Some(op) = self.view.pending_epoch().filter(|_| draft.body.is_user()) {
+        if let Some(op) = self.view.pending_epoch()
+            && draft.body.is_user()
+        {
             permit = match Box::pin(self.begin_epoch(term, op, last, permit)).await {
                 Ok(permit) => permit,
                 Err(reason) => {
@@ -394,8 +396,8 @@ impl Sequencer {
         // Applied entries of an earlier leader may be later than what this sequencer stamped.
         *last = self.clock.stamp((*last).max(self.view.progress().time));
         let Draft { body, mut shares, keep } = draft;
-        if let Some(window) =
-            self.window.as_ref().filter(|_| shares.iter().any(|share| share.waiting.is_local))
+        if let Some(window) = self.window.as_ref()
+            && shares.iter().any(|share| share.waiting.is_local)
         {
             window.want(term, &self.own_jobs, || {
                 self.raft.voter_ids().count() > 1

@@ -134,7 +134,10 @@ impl TailGuard {
 
     /// Has the leader among `probes` commit a tick. A suspect replica acknowledges nothing, so a majority of the others has it.
     pub async fn bound_by_commit(&self, peers: &Peers, probes: &Probes, timeout: Duration) -> Option<Bound> {
-        let leader = probes.leader().filter(|_| self.is_suspect())?;
+        let leader = probes.leader()?;
+        if !self.is_suspect() {
+            return None;
+        }
         let id = commit_tick_at(peers, leader, self.shard, timeout).await?;
         Some(Bound { term: id.term.get(), last: Some(log_id(id)) })
     }

@@ -133,11 +133,12 @@ impl Window {
         let mut bases = Vec::new();
         for &(effect, amount) in &effects {
             let stream = match effect {
-                Effect::Adds(stream) if tail.sum(Effect::Obscures(stream)) == 0 => {
-                    state.stream(stream).filter(|_| {
-                        state.restores().of_live(stream).is_none()
-                            && state.mirrors().partition(stream).is_none()
-                    })
+                Effect::Adds(stream)
+                    if tail.sum(Effect::Obscures(stream)) == 0
+                        && state.restores().of_live(stream).is_none()
+                        && state.mirrors().partition(stream).is_none() =>
+                {
+                    state.stream(stream)
                 }
                 _ => None,
             };

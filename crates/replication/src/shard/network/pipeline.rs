@@ -123,7 +123,10 @@ impl Pipeline<'_> {
             && !(newest.may_overtake && newest.request.entries.is_empty())
             && !is_catching_up(&newest.request)
             && self.follower.supports_pipelining();
-        last_id(&newest.request).filter(|_| is_open).map(|last| entry_id(&last).index.next())
+        if !is_open {
+            return None;
+        }
+        last_id(&newest.request).map(|last| entry_id(&last).index.next())
     }
 
     async fn send(&mut self, request: Arc<Request>) {

@@ -29,7 +29,10 @@ impl Sequencer {
         // Once a response is lost, no error may claim that there was no effect. The waiters are dropped, which means an unknown outcome.
         let mut may_be_done = false;
         let give_up = |shares: Vec<Share>, rejection: NotProposed, may_be_done: bool| {
-            for share in shares.into_iter().filter(|_| !may_be_done) {
+            if may_be_done {
+                return;
+            }
+            for share in shares {
                 share.waiting.refuse(rejection.clone());
             }
         };
