@@ -57,7 +57,8 @@ impl DeletedBranch {
     async fn of(view: &BranchView, marker: &DeletionMarker) -> Result<Self> {
         let was_owned = marker.was_owned(view.store()).await?;
         let suspended = marker.is_suspended(view).await?;
-        let floor = Floor::look(view.store()).await?.filter(|_| !suspended);
+        let floor = Floor::look(view.store()).await?;
+        let floor = if suspended { None } else { floor };
         let expires =
             floor.map(|floor| if was_owned { marker.deleted.after(floor.window()) } else { marker.deleted });
         Ok(Self { branch: marker.branch.clone(), deleted: marker.deleted, was_owned, suspended, expires })

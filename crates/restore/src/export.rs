@@ -348,10 +348,10 @@ impl Export<'_> {
             }
             Streams::One { tenant, stream } => {
                 let is_table = is_reserved(tenant, stream) && stream.as_str() == ACCESS_STREAM;
-                let (id, found) = state
-                    .find(tenant, stream)
-                    .filter(|_| !is_table)
-                    .ok_or_else(|| self.unknown(&state, tenant, stream))?;
+                let (id, found) = match state.find(tenant, stream) {
+                    Some(found) if !is_table => found,
+                    _ => return Err(self.unknown(&state, tenant, stream)),
+                };
                 out.begin(tenant, stream, None);
                 return self.stream(&rows, &layout(id), found, earlier.as_ref(), out).await;
             }

@@ -101,7 +101,9 @@ async fn run(store: &Store, data: &Path, options: &RepairOptions, may_split: boo
         }
         // The earlier repair had either just begun or finished except for restoring `restore.json`. The node may have run since.
         before = repair.before;
-        if let Some(before) = before.as_ref().filter(|_| !options.dry_run) {
+        if let Some(before) = before.as_ref()
+            && !options.dry_run
+        {
             exchange::write_note(&dir, before)?;
         }
     }

@@ -158,8 +158,8 @@ impl Salvage<'_> {
         let options = &self.options.restore;
         let store = archive.view.store();
         let prefers_survivor = options.copy && self.inputs.survivors.len() == 1;
-        let survivors =
-            survivors.read(archive.ends().filter(|_| !prefers_survivor).collect(), options).await?;
+        let ends = if prefers_survivor { Default::default() } else { archive.ends().collect() };
+        let survivors = survivors.read(ends, options).await?;
         let tails = Tails::select(&survivors, archive.bases(&survivors, prefers_survivor).await?)?;
         let mut details = match &self.begun {
             Some(dir) => self.recorded_details(dir, &tails)?,

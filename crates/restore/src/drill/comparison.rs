@@ -61,7 +61,9 @@ pub(super) async fn compare(
             compare_views(&downloaded, &rows, &comparison.name, views, stream.trimmed).await?;
             report.streams += 1;
             // A restore to explicit positions may include a stream without its tenant, which can't be listed then.
-            expected_names.extend(tenants.contains(&stream.tenant).then_some(comparison.name));
+            if tenants.contains(&stream.tenant) {
+                expected_names.insert(comparison.name);
+            }
         }
     }
     let mut names = BTreeSet::new();

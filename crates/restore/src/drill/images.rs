@@ -33,7 +33,9 @@ pub(super) async fn compare_views(
     let hash_key = blake3::hash(&history.store().random().bytes16()).into();
     let expected = sample(history, rows, uncompacted, &offsets, &hash_key).await?;
     let mut found = sample(history, rows, compacted, &offsets, &hash_key).await?;
-    if let Some((highest, _)) = expected.last_key_value().filter(|_| expected.len() == SAMPLED_KEYS) {
+    if let Some((highest, _)) = expected.last_key_value()
+        && expected.len() == SAMPLED_KEYS
+    {
         found.retain(|hash, _| hash <= highest);
     }
     let values = |sample: Sample| BTreeSet::from_iter(sample.into_values().flatten());

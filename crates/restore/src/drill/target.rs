@@ -63,7 +63,10 @@ async fn restorable(view: &BranchView) -> Result<RangeInclusive<HybridTime>> {
 }
 
 fn choose(last: Option<&DrillReport>, restorable: RangeInclusive<HybridTime>, random: u64) -> Target {
-    match last.filter(|_| !restorable.is_empty()) {
+    if restorable.is_empty() {
+        return Target::Latest;
+    }
+    match last {
         Some(last) if last.passed() && last.latest => {
             let first = restorable.start().as_micros();
             let end = restorable.end().as_micros();

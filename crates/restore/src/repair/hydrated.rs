@@ -103,11 +103,9 @@ async fn replacements(store: &Store, key: &ObjectKey) -> duramen_archive::Result
     while cursor.position() < entries.end
         && let Some(row) = cursor.next().await?
     {
-        keys.extend(
-            note.due(row.first..row.end)
-                .is_none_or(|due| due == Expired::NEVER_DUE)
-                .then(|| row.key(branch, shard)),
-        );
+        if note.due(row.first..row.end).is_none_or(|due| due == Expired::NEVER_DUE) {
+            keys.push(row.key(branch, shard));
+        }
     }
     Ok(Some(keys))
 }

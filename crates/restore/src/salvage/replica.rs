@@ -69,7 +69,7 @@ impl Slot {
 
     /// The time before which this log has every acknowledged entry. A restart proves nothing, because it may have been on a disk snapshot.
     pub(super) fn complete_through(&self) -> Option<HybridTime> {
-        self.time.filter(|_| !self.is_restart)
+        if self.is_restart { None } else { self.time }
     }
 
     /// Whether both are the same entry. Ids alone don't decide that: a node that lost its vote may have used a term twice.
@@ -107,7 +107,8 @@ impl Replica {
         match record {
             Record::Entry { id, payload, .. } => {
                 // An entry that can't be decoded leaves a gap.
-                if let Some(slot) = Slot::new(id, payload, segment, offset).filter(|_| id.index >= self.first)
+                if let Some(slot) = Slot::new(id, payload, segment, offset)
+                    && id.index >= self.first
                 {
                     self.insert(slot);
                 }
@@ -165,7 +166,9 @@ impl Replica {
                 || self.commits.get(&term).is_some_and(|committed| index <= *committed);
             next = Some(*slot);
         }
-        if let Some(last) = self.entries.values().next_back().filter(|_| is_sole_voter) {
+        if let Some(last) = self.entries.values().next_back()
+            && is_sole_voter
+        {
             self.commit(last.id);
         }
     }

@@ -81,8 +81,11 @@ impl SalvageReport {
             tails.iter().map(|(base, selection)| SalvagedShard::new(survivors, base, selection)).collect();
         let now = options.clock.now();
         let is_ahead = shards.iter().any(|shard| shard.complete_through > now);
-        let written_through =
-            single_node_written_through(survivors, tails).filter(|_| !is_ahead).unwrap_or_default();
+        let written_through = if is_ahead {
+            HybridTime::ZERO
+        } else {
+            single_node_written_through(survivors, tails).unwrap_or_default()
+        };
         for shard in &mut shards {
             shard.complete_through = shard.complete_through.max(written_through);
         }
@@ -123,7 +126,7 @@ fn single_node_written_through(survivors: &Survivors, tails: &Tails) -> Option<H
     let last_times = tails
         .iter()
         .filter_map(|(_, tail)| tail.entries.iter().rev().find_map(|(_, slot)| slot.complete_through()));
-    last_times.max().filter(|_| is_intact && is_kept)
+    if is_intact && is_kept { last_times.max() } else { None }
 }
 
 impl SalvagedShard {

@@ -125,7 +125,7 @@ impl ShardWalk<'_> {
     /// Verifies the part of `branch` that the history includes: the rows that begin before `end`, or all of them if `end` is `None`.
     async fn member(&mut self, branch: &Branch, end: Option<Index>) -> Result<()> {
         let context = self.context;
-        let since = self.since.filter(|_| end.is_none());
+        let since = if end.is_none() { self.since } else { None };
         let checkpoints = self.checkpoints(branch, since.and_then(|since| since.checkpoint)).await?;
         let newest = checkpoints.newest();
         let base = self.base_of(branch).cloned();
@@ -139,7 +139,9 @@ impl ShardWalk<'_> {
             self.begin(branch).await?;
         }
         self.base(branch, end).await?;
-        if let Some(base) = base.as_ref().filter(|_| resumed.is_none()) {
+        if let Some(base) = base.as_ref()
+            && resumed.is_none()
+        {
             self.tip = base.tip;
             let next = base.tip.end.min(end.unwrap_or(Index::MAX));
             self.reader_cursor = self.rows.as_ref().map(|rows| rows.cursor(next, None));
