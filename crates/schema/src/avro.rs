@@ -116,9 +116,9 @@ impl Serialize for Datum<'_> {
                 let schema = &union.variants()[*index as usize];
                 // Two kinds of event may have the same fields.
                 let is_ambiguous = union.variants().iter().filter_map(Schema::name).count() > 1;
-                match schema.name().filter(|_| is_ambiguous) {
-                    Some(name) => out.collect_map([(name.to_string(), datum(value, schema))]),
-                    None => datum(value, schema).serialize(out),
+                match schema.name() {
+                    Some(name) if is_ambiguous => out.collect_map([(name.to_string(), datum(value, schema))]),
+                    _ => datum(value, schema).serialize(out),
                 }
             }
             (Value::Record(values), Schema::Record(record)) => {
