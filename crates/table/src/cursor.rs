@@ -39,7 +39,11 @@ impl<'a> CursorCommitter<'a> {
         loop {
             tokio::time::sleep(COMMIT_INTERVAL).await;
             let error = self.commit().await.err();
-            error.iter().filter(|_| !is_failing).for_each(&report);
+            if let Some(error) = &error
+                && !is_failing
+            {
+                report(error);
+            }
             is_failing = error.is_some();
         }
     }

@@ -68,8 +68,10 @@ fn expiry(header: &[u8], timestamp: i64) -> Option<i64> {
     }
     when::parse_millis(text).ok().or_else(|| {
         // `M` would mean months, but is more likely a typo for minutes.
-        let duration =
-            humantime::parse_duration(text).ok().filter(|_| timestamp > 0 && !text.contains('M'))?;
+        if timestamp <= 0 || text.contains('M') {
+            return None;
+        }
+        let duration = humantime::parse_duration(text).ok()?;
         timestamp.checked_add(duration.as_millis().try_into().ok()?)
     })
 }

@@ -17,8 +17,10 @@ pub const EXPIRY_CLOCK: &str = "(SELECT coalesce(as_of / 1000, \
     CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)) FROM duramen_table)";
 
 pub fn row_id(partition: u32, offset: Offset) -> Result<i64, Error> {
-    let id = i64::try_from(u128::from(partition) << OFFSET_BITS | u128::from(offset.get())).ok();
-    id.filter(|_| offset.get() <= OFFSET_MASK).ok_or(Error::OffsetLimit { partition, offset: offset.get() })
+    match i64::try_from(u128::from(partition) << OFFSET_BITS | u128::from(offset.get())) {
+        Ok(id) if offset.get() <= OFFSET_MASK => Ok(id),
+        _ => Err(Error::OffsetLimit { partition, offset: offset.get() }),
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -137,10 +139,13 @@ impl Generation {
         if served.number != self.number {
             let is_live: bool =
                 sql.query_row("SELECT as_of IS NULL FROM duramen_table", [], |row| row.get(0))?;
-            for theirs in served.positions(sql)?.iter().filter(|_| is_live && served.stale.is_none()) {
-                let ours = self.position(sql, theirs.partition)?;
-                if ours.is_none_or(|ours| ours.next < theirs.next || ours.trimmed < theirs.trimmed) {
-                    return Ok(());
+            let positions = served.positions(sql)?;
+            if is_live && served.stale.is_none() {
+                for theirs in &positions {
+                    let ours = self.position(sql, theirs.partition)?;
+                    if ours.is_none_or(|ours| ours.next < theirs.next || ours.trimmed < theirs.trimmed) {
+                        return Ok(());
+                    }
                 }
             }
             self.create_view(sql)?;

@@ -154,7 +154,9 @@ impl Schema {
         }
         let added = new.columns.iter().filter(|column| find(&self.columns, &column.name).is_none());
         changes.extend(added.map(|column| SchemaChange::Added { column: column.name.clone() }));
-        changes.extend((self.expiry_header != new.expiry_header).then_some(SchemaChange::ExpiryHeader));
+        if self.expiry_header != new.expiry_header {
+            changes.push(SchemaChange::ExpiryHeader);
+        }
         changes
     }
 }
