@@ -73,7 +73,10 @@ impl Scrape {
 
 /// Whether the metric's first label has one of `values`. An empty list matches every series.
 fn has(labels: &str, metric: Metric, values: &[&str]) -> bool {
-    let Some((name, _)) = metric.labels.first().filter(|_| !values.is_empty()) else { return true };
+    if values.is_empty() {
+        return true;
+    }
+    let Some((name, _)) = metric.labels.first() else { return true };
     label(labels, name).is_some_and(|value| values.contains(&value))
 }
 
