@@ -80,7 +80,10 @@ pub fn variable_of(path: &Path) -> Option<&str> {
 
 /// Like [`read_small_bytes`], but the path may stand for [a variable](variable_of).
 pub fn read_file_or_variable(path: &Path) -> io::Result<Vec<u8>> {
-    let Some(name) = variable_of(path).filter(|_| !path.exists()) else { return read_small_bytes(path) };
+    let name = match variable_of(path) {
+        Some(name) if !path.exists() => name,
+        _ => return read_small_bytes(path),
+    };
     let value = std::env::var_os(name)
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the variable is not set"))?;
     Ok(value.into_encoded_bytes())
@@ -90,7 +93,7 @@ pub fn read_file_or_variable(path: &Path) -> io::Result<Vec<u8>> {
 pub fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, odd) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-    text.ok().filter(|_| odd.is_empty())
+    if odd.is_empty() { text.ok() } else { None }
 }
 
 /// Decodes bytes as [`read`] would. Returns `None` if they are not text.

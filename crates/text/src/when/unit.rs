@@ -46,7 +46,7 @@ impl Unit {
     /// part.
     pub fn whole_millis(number: &str) -> Option<i64> {
         let is_whole = number.parse::<f64>().is_ok_and(|number| number.fract() == 0.0);
-        Self::Milliseconds.millis(number).filter(|_| is_whole)
+        if is_whole { Self::Milliseconds.millis(number) } else { None }
     }
 
     /// Converts a decimal number in this unit, such as `1509575121.648` or `-1.5e9`, to milliseconds since 1970, rounding down. Returns
