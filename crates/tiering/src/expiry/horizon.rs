@@ -105,10 +105,10 @@ fn request_erasure(floor: &mut Floor, request: EraseRequest) -> Result<()> {
             erasure.before = erasure.before.max(before.unwrap_or_default());
         }
     }
-    match floor.merging.as_mut().filter(|_| floor.window_seconds > 0) {
-        Some(merging) => merging.erasure = Some(erasure),
-        None if request == EraseRequest::Continuous(false) => {}
-        None => {
+    match &mut floor.merging {
+        Some(merging) if floor.window_seconds > 0 => merging.erasure = Some(erasure),
+        _ if request == EraseRequest::Continuous(false) => {}
+        _ => {
             let message = "erasure needs a retention window and merging; first run `duramen-archiver expire --window 30d --merge --delete`, and add `--hosted` if the nodes should run the maintenance";
             return Err(Error::Usage(message.to_owned()));
         }

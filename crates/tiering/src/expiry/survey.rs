@@ -132,7 +132,9 @@ impl Survey {
                 note.push(row, due);
             }
         }
-        self.notes.extend(changed.then_some(note));
+        if changed {
+            self.notes.push(note);
+        }
         Ok(())
     }
 

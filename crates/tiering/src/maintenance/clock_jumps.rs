@@ -26,9 +26,10 @@ pub(super) async fn evidence(log: &ManifestLog, horizon: HybridTime) -> Result<B
     kept.insert(newest.first);
     let newest_lead = match log.store().modified(&newest.key(log.branch(), log.shard())).await {
         Err(error) if error.is_missing() => None,
-        stored => stored?
-            .filter(|_| Rewritten::of(newest.id).is_none())
-            .map(|stored| newest.last_time.since(stored)),
+        stored => match stored? {
+            Some(stored) if Rewritten::of(newest.id).is_none() => Some(newest.last_time.since(stored)),
+            _ => None,
+        },
     };
     let mut previous: Option<(Range<Index>, Duration)> = None;
     let mut listed = log.store().list_modified(&ShardFolder::Segments.prefix(log.branch(), log.shard()));

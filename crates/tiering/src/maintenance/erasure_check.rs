@@ -302,7 +302,9 @@ impl ShardCheck<'_> {
                 .list(&ShardFolder::Segments.prefix(writer, self.shard), None)
                 .chain(store.list(&paths::merged_prefix(writer, self.shard), None))
                 .try_filter_map(|object| {
-                    strays.extend(object.key.is_none().then_some(object.path));
+                    if object.key.is_none() {
+                        strays.push(object.path);
+                    }
                     future::ok(object.key.filter(ObjectKey::is_segment).map(|key| (key, object.bytes)))
                 });
             let mut results = segments
@@ -386,7 +388,8 @@ impl ShardCheck<'_> {
                     .or_insert((header.match_offset.unwrap_or_default(), is_retained));
             }
             let is_later = entry.time > self.before;
-            let late_rescue = self.deletions.rescues.in_later_batch(header, batch.fate).filter(|_| is_later);
+            let late_rescue =
+                if is_later { self.deletions.rescues.in_later_batch(header, batch.fate) } else { None };
             let awaited =
                 place.as_ref().and_then(|(stream, offsets)| self.deletions.in_batch(*stream, offsets.start));
             // Another branch's later image or restored copy may hold the records that it has inherited.

@@ -162,7 +162,10 @@ async fn damage(log: &ManifestLog, floor: Option<&Floor>) -> Result<Option<Damag
             .try_next()
             .await?
             .is_some();
-        let Some(number) = log.next_number().previous().filter(|_| was_merged) else { return Ok(None) };
+        if !was_merged {
+            return Ok(None);
+        }
+        let Some(number) = log.next_number().previous() else { return Ok(None) };
         let last = log.read(number).await?.ok_or_else(|| {
             Error::NotWhole(format!("manifest {number} of shard {} is missing", log.shard()))
         })?;

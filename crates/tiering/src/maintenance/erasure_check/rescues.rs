@@ -46,8 +46,7 @@ impl Rescues {
 
     /// The same for a batch that was written after the checked time. Its records are older than that entry.
     pub(super) fn in_later_batch(&self, header: &BatchHeader, fate: Fate) -> Option<ErasureCause> {
-        let name =
-            self.compacted_origins.get(&header.stream).filter(|_| matches!(fate, Fate::Rescued { .. }));
-        name.map(|name| ErasureCause::Rescued { stream: name.clone() })
+        let name = self.compacted_origins.get(&header.stream)?;
+        matches!(fate, Fate::Rescued { .. }).then(|| ErasureCause::Rescued { stream: name.clone() })
     }
 }
