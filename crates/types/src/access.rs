@@ -142,7 +142,7 @@ fn end_of_credentials(rest: &str) -> Option<usize> {
     host.rfind('@').or_else(|| {
         let url = word(rest).split('?').next()?;
         let (_, port) = url.split('/').next().filter(|host| !host.starts_with('['))?.split_once(':')?;
-        url.rfind('@').filter(|_| !port.bytes().all(|byte| byte.is_ascii_digit()))
+        if port.bytes().all(|byte| byte.is_ascii_digit()) { None } else { url.rfind('@') }
     })
 }
 

@@ -51,7 +51,7 @@ impl FetchedBatch {
             Shape::of(&bytes).ok_or(Error::Record { index: 0, reason: "its batch has an invalid count" })?;
         let bits = u16::from_be_bytes(field(&head, header::ATTRIBUTES));
         let is_control = bits & CONTROL_BIT != 0;
-        let transaction = header::producer_of(&bytes).filter(|_| bits & TRANSACTIONAL_BIT != 0);
+        let transaction = if bits & TRANSACTIONAL_BIT != 0 { header::producer_of(&bytes) } else { None };
         // A node makes up its markers for each fetch.
         let is_stored = transaction != Some(super::NODE_PRODUCER);
         let mark = SourceMark {
@@ -87,7 +87,9 @@ impl FetchedBatch {
             let record = record?;
             end = record.offset.next();
             max_timestamp = max_timestamp.max(record.timestamp);
-            if let Some(rest) = rest.as_mut().filter(|_| record.offset >= from) {
+            if let Some(rest) = rest.as_mut()
+                && record.offset >= from
+            {
                 rest.push_sparse(from, &record)?;
             }
         }

@@ -227,7 +227,7 @@ impl MirrorStatus {
 
     /// The sync point, unless it has left the topic out.
     pub fn sync_point_unless_skipped(&self, topic: &StreamName) -> Option<HybridTime> {
-        self.sync_point.filter(|_| self.skip_of(topic).is_none())
+        if self.skip_of(topic).is_some() { None } else { self.sync_point }
     }
 
     /// Why the topic is frozen, if it is.

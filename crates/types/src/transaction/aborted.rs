@@ -31,8 +31,9 @@ impl Page {
         let records = batch.records(Offset::ZERO).map_err(invalid)?;
         let record = records.iter().next().transpose().map_err(invalid)?;
         let is_page = batch.producer().is_some_and(|producer| producer.id == batch::NODE_PRODUCER);
-        let Some(value) = record.and_then(|record| record.value).filter(|_| is_page) else {
-            return Err(DecodeError::invalid(PAGE_FORMAT, "the batch is not a page"));
+        let value = match record.and_then(|record| record.value) {
+            Some(value) if is_page => value,
+            _ => return Err(DecodeError::invalid(PAGE_FORMAT, "the batch is not a page")),
         };
         let mut reader = Reader::new(PAGE_FORMAT, value);
         let page = Self::decode(&mut reader)?;
