@@ -49,7 +49,7 @@ impl LogEnds {
 
     /// The segment in or before which a lost frame may have had later entries of the shard.
     pub fn unknown_after(&self, shard: ShardId) -> Option<&Path> {
-        self.lost_in.as_deref().filter(|_| !self.confirmed.contains(&shard))
+        if self.confirmed.contains(&shard) { None } else { self.lost_in.as_deref() }
     }
 
     fn read_segment(&mut self, path: &Path, file: &File, header: &SegmentHeader) -> Result<(), Error> {

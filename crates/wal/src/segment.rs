@@ -71,12 +71,12 @@ pub(crate) fn read_footer(
     header: &SegmentHeader,
     len: u64,
 ) -> Result<Result<Footer, (u64, DecodeError)>, Error> {
-    let trailer_bytes = TRAILER_BYTES as u64;
-    let Some(position) = len.checked_sub(trailer_bytes).filter(|_| len >= 2 * BLOCK) else {
+    if len < 2 * BLOCK {
         let cause =
             DecodeError::invalid("WAL segment", format!("{len} bytes are too few to contain a footer"));
         return Ok(Err((0, cause)));
-    };
+    }
+    let position = len - TRAILER_BYTES as u64;
     let mut bytes = [0; TRAILER_BYTES];
     fill(file, path, &mut bytes, position)?;
     let trailer = match Trailer::decode(&bytes, header.id, position) {

@@ -317,7 +317,7 @@ impl Disk for SimDisk {
 
     fn open_direct(&self, path: &Path) -> io::Result<Option<File>> {
         let file = self.open_as(path, Access::Write)?;
-        Ok(Some(file).filter(|_| self.inner.lock().has_direct))
+        Ok(self.inner.lock().has_direct.then_some(file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -100,8 +100,10 @@ impl SyncMark {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
-        let fields =
-            body.strip_prefix(MAGIC).filter(|_| crc32fast::hash(body) == u32::from_le_bytes(*crc))?;
+        let fields = body.strip_prefix(MAGIC)?;
+        if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
+            return None;
+        }
         let mut reader = Reader::new("sync mark", fields);
         Some(Self {
             frame: reader.u64().ok()?,
