@@ -122,7 +122,9 @@ fn maintenance(state: &Value) -> Vec<(&'static str, String)> {
             format!("{} ({}) after that run", text(&state["objects"]), size(&state["bytes"])),
         ));
     }
-    rows.extend(state["error"].is_string().then(|| ("failed run", text(&state["error"]))));
+    if state["error"].is_string() {
+        rows.push(("failed run", text(&state["error"])));
+    }
     rows
 }
 

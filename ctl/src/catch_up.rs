@@ -87,7 +87,10 @@ fn obstacle(cluster: &Value, shard: &Value, node: &Value) -> Option<Obstacle> {
     let has_reported = items(&cluster["nodes"]).any(|member| {
         member["node"] == shard["leader"] && member["state"] == "up" && member["version"].is_string()
     });
-    let Some(leader) = replica(&shard["leader"]).filter(|_| has_reported) else {
+    if !has_reported {
+        return Some(Obstacle::NoLeader);
+    }
+    let Some(leader) = replica(&shard["leader"]) else {
         return Some(Obstacle::NoLeader);
     };
     let Some(own) = replica(node).filter(|own| has_placement || own["voter"] == true) else {

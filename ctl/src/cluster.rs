@@ -40,7 +40,7 @@ fn show_placed_nodes(nodes: &Value, placement: &Value) -> Result<(), CommandErro
     };
     let row = |node: &Value| {
         let state = if node["state"] == "away" { "unreachable".to_owned() } else { text(&node["state"]) };
-        let silent = node["silent_seconds"].as_f64().filter(|_| state != "up");
+        let silent = if state == "up" { None } else { node["silent_seconds"].as_f64() };
         vec![
             text(&node["node"]),
             text(&node["address"]),

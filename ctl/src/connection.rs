@@ -108,11 +108,14 @@ impl Connection {
                 .map(|address| address.urls)
                 .or_else(|| Some(with_schemes(&context?.admin)))
                 .unwrap_or_else(|| DEFAULT_ADMIN.to_owned()),
-            tenant: flags.tenant.cloned().or_else(|| context.filter(|_| !spans_tenants)?.tenant.clone()),
+            tenant: flags
+                .tenant
+                .cloned()
+                .or_else(|| if spans_tenants { None } else { context?.tenant.clone() }),
             token_file: cli.token_file.clone().or_else(|| {
-                context.filter(|_| !has_token_variable && cli.cert.is_none())?.token_file.clone()
+                if has_token_variable || cli.cert.is_some() { None } else { context?.token_file.clone() }
             }),
-            ca: cli.ca.clone().or_else(|| context.filter(|_| !overrides("DURAMEN_CA"))?.ca.clone()),
+            ca: cli.ca.clone().or_else(|| if overrides("DURAMEN_CA") { None } else { context?.ca.clone() }),
             certificate: CertificateFiles::select(cli, context, environment),
             context: name,
             timeout: flags.timeout,

@@ -204,9 +204,10 @@ pub fn run(
                 None => "there is no current context now".to_owned(),
             };
             report(json!({ "current": name }), text)?;
-            let overriding = OVERRIDING_VARIABLES.into_iter().filter(|name| environment(name).is_some());
-            for variable in overriding.filter(|_| name.is_some() && !as_json) {
-                eprintln!("warning: {variable} is set, and takes precedence over the current context");
+            if name.is_some() && !as_json {
+                for variable in OVERRIDING_VARIABLES.into_iter().filter(|name| environment(name).is_some()) {
+                    eprintln!("warning: {variable} is set, and takes precedence over the current context");
+                }
             }
             Ok(())
         }

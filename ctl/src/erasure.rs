@@ -31,11 +31,9 @@ pub async fn run(to: &Connection, before: &str, as_json: bool) -> Result<(), Com
     } else {
         for node in &nodes {
             let mut lines = problems(node);
-            lines.extend(
-                lines.is_empty().then(|| {
-                    format!("no records from before {before}, except any that the archive still has")
-                }),
-            );
+            if lines.is_empty() {
+                lines.push(format!("no records from before {before}, except any that the archive still has"));
+            }
             lines.iter().try_for_each(|line| {
                 output::line(&format!("node {}: {}", node["node"], output::escaped(line)))
             })?;

@@ -293,7 +293,10 @@ pub fn tls_advice(reason: &str) -> Option<&'static str> {
 /// clause early. If the message has another form, nothing is omitted.
 fn node_advice(error: &Error) -> Option<Box<str>> {
     let is_missing = matches!(error.code(), ErrorCode::UnknownStream | ErrorCode::UnknownTenant);
-    let message = &error.node().filter(|_| is_missing)?.message;
+    if !is_missing {
+        return None;
+    }
+    let message = &error.node()?.message;
     let end = [": ", "; ", ". "].into_iter().filter_map(|separator| message.find(separator)).min()?;
     message[..end].contains("exist").then(|| message[end..].into())
 }

@@ -124,7 +124,9 @@ fn undo_command(group: &CursorName, time: HybridTime, options: &ResetOptions, to
     let mut words = vec![format!("--as-of {}{}", when::format(time), to.repeated_flags)];
     words.extend(options.topics.iter().map(|topic| format!("--topic={topic}")));
     words.extend(options.partitions.iter().map(|index| format!("--partition={index}")));
-    words.extend(group.as_str().starts_with('-').then(|| "--".to_owned()));
+    if group.as_str().starts_with('-') {
+        words.push("--".to_owned());
+    }
     format!("duramenctl group reset {} {}", words.join(" "), quoted(&visible(group.as_str())))
 }
 

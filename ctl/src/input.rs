@@ -60,7 +60,7 @@ impl Input {
                 if metadata.is_dir() {
                     return Err(unreadable(io::ErrorKind::IsADirectory.into()));
                 }
-                let size = Some(metadata.len()).filter(|_| metadata.is_file());
+                let size = metadata.is_file().then_some(metadata.len());
                 (path.display().to_string(), size, Box::new(file))
             }
         };

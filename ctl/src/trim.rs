@@ -50,7 +50,9 @@ async fn plan(client: &Client, args: &TrimArgs) -> Result<Vec<(u32, Range<Offset
     let mut plan = Vec::from_iter((0..).zip(client.search(&args.stream, &options).await?.offsets));
     for (index, offsets) in &mut plan {
         let reaches_held = held.get(&*index).is_some_and(|first| *first <= offsets.end);
-        if let Some(before) = args.before.filter(|_| reaches_held) {
+        if let Some(before) = args.before
+            && reaches_held
+        {
             return Err(held_back(*index, before));
         }
         if args.to > Some(offsets.end) {

@@ -48,7 +48,7 @@ impl SizeLimits {
 
 fn size_limit(found: &TopicInfo) -> Option<u64> {
     let topic = TopicConfig { settings: found.settings.clone(), ..TopicConfig::default() };
-    found.streams.first()?.effective_config.retention.bytes.filter(|_| topic.allows_deletion())
+    if topic.allows_deletion() { found.streams.first()?.effective_config.retention.bytes } else { None }
 }
 
 fn largest_growth(before: &Sizes, found: &TopicInfo) -> u64 {

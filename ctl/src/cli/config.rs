@@ -47,7 +47,9 @@ impl ConfigArgs {
         let mut topic = NewTopic::default();
         topic.partitions = self.partitions.or(Some(1));
         topic.settings = self.setting.iter().cloned().collect();
-        topic.settings.extend(self.compact.then(|| (TopicConfig::COMPACTION.to_owned(), true.to_string())));
+        if self.compact {
+            topic.settings.insert(TopicConfig::COMPACTION.to_owned(), true.to_string());
+        }
         topic.config = self.config();
         (topic.partitions != Some(1) || !topic.settings.is_empty()).then_some(topic)
     }

@@ -18,7 +18,7 @@ pub struct CertificateFiles {
 impl CertificateFiles {
     /// A key never comes from a source with a lower precedence than its certificate's.
     pub(super) fn select(cli: &Cli, context: Option<&Context>, environment: Environment<'_>) -> Self {
-        let variable = |name| environment(name).filter(|_| cli.context.is_none()).map(PathBuf::from);
+        let variable = |name| if cli.context.is_some() { None } else { environment(name).map(PathBuf::from) };
         Self { cert: cli.cert.clone(), key: cli.cert_key.clone() }
             .or(Self { cert: variable("DURAMEN_CERT"), key: variable("DURAMEN_CERT_KEY") })
             .or(context.map(Context::certificate).unwrap_or_default())

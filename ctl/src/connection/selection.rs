@@ -56,7 +56,9 @@ pub(super) fn select_context(
     let Some(address) = elsewhere(&context) else { return Ok(Some((name, context))) };
     let source = address.variable.map(|variable| format!(" (from {variable})")).unwrap_or_default();
     let what = format!("{}{source} is not a host of the current context, {name}", redacted(&address.urls));
-    if let Some(tenant) = context.tenant.filter(|_| needs_tenant) {
+    if let Some(tenant) = context.tenant
+        && needs_tenant
+    {
         return Err(CommandError::usage(
             format!("{what}, so it is unclear whether you mean that context's tenant, {tenant}"),
             format!("name the tenant with --tenant, or use the context with --context {name}"),

@@ -80,15 +80,20 @@ fn print(name: &MirrorName, status: &Status, topics: &Topics) -> Result {
         ("topics", format!("{}, with {}", topics.len(), counted(partitions, "partition"))),
         ("sync point", sync_point(status)),
     ];
-    fields.extend((!stored.delay.is_empty() && !stored.has_ended).then(|| ("waiting", stored.delay.clone())));
-    fields
-        .extend((!stored.promoted.is_empty()).then(|| ("promoted", counted(stored.promoted.len(), "topic"))));
-    let lost = format!(
-        "{} in {}",
-        counted(stored.lost_offsets(), "offset"),
-        counted(stored.losses.len(), "partition")
-    );
-    fields.extend((!stored.losses.is_empty()).then_some(("never copied", lost)));
+    if !stored.delay.is_empty() && !stored.has_ended {
+        fields.push(("waiting", stored.delay.clone()));
+    }
+    if !stored.promoted.is_empty() {
+        fields.push(("promoted", counted(stored.promoted.len(), "topic")));
+    }
+    if !stored.losses.is_empty() {
+        let lost = format!(
+            "{} in {}",
+            counted(stored.lost_offsets(), "offset"),
+            counted(stored.losses.len(), "partition")
+        );
+        fields.push(("never copied", lost));
+    }
     fields.extend(stored.skipped.iter().map(|(what, reason)| ("skipped", format!("{what}: {reason}"))));
     for ((topic, kind), change) in &stored.pending {
         let frozen = if kind.freezes() { ", frozen" } else { "" };

@@ -67,7 +67,9 @@ pub fn plan(plan: &RestorePlan, counts: &Counts) -> Result {
     let restore = &plan.restore;
     let mut fields = summary(restore, counts);
     for (label, names) in [("linked topics", &plan.linked_topics), ("linked groups", &plan.linked_groups)] {
-        fields.extend((!names.is_empty()).then(|| (label, output::visible(&names.join(", ")))));
+        if !names.is_empty() {
+            fields.push((label, output::visible(&names.join(", "))));
+        }
     }
     if plan.kept_records > 0 {
         let kept = counted(plan.kept_records, "new record");

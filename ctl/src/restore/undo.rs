@@ -14,7 +14,10 @@ const NEWEST_EVENTS: u32 = 500;
 /// `None` unless the restore has finished. At feature level 2, a topic's rollback ends with the last of its swaps, so only the history has
 /// a time before all of them.
 pub async fn time(client: &Client, restore: &StreamRestore, to: &Connection) -> Option<HybridTime> {
-    let ended = restore.ended.filter(|_| restore.state == RestoreState::Finished)?;
+    if restore.state != RestoreState::Finished {
+        return None;
+    }
+    let ended = restore.ended?;
     let before_end = ended.before(Duration::from_micros(1));
     if restore.partitions == 1 || restore.mode != RestoreMode::Replace || to.as_json {
         return Some(before_end);

@@ -75,7 +75,9 @@ async fn open_current(file: TableFile<'_>, is_offline: bool) -> Result<Table, Co
             async { file.explain(file.follower(Verbosity::Delays).await?.catch_up_as_reader().await) }.await;
         let advice = "check the cluster and --endpoint, or read the file as it is with --offline";
         caught_up.map_err(|error| error.with_advice_for(duramen_client::ErrorCode::Unavailable, advice))?;
-    } else if let Some(time) = status.current_at().filter(|_| !file.to.as_json) {
+    } else if let Some(time) = status.current_at()
+        && !file.to.as_json
+    {
         eprintln!("note: the table was current at {}", with_age(time));
     }
     Ok(table)

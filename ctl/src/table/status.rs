@@ -117,7 +117,9 @@ impl Report<'_> {
             .iter()
             .map(|column| format!("{} ({})", column.name, column.kind))
             .collect();
-        fields.extend((!columns.is_empty()).then(|| ("columns", columns.join(", "))));
+        if !columns.is_empty() {
+            fields.push(("columns", columns.join(", ")));
+        }
         fields.extend(status.schema.expiry_header().map(|name| ("expiry header", name.to_owned())));
         let total = status.counters.records;
         fields.extend(

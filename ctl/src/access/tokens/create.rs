@@ -122,7 +122,10 @@ async fn create_with_secret(to: &Connection, args: &CreateArgs, mut new: Value) 
     let is_new = secret.hash() == made;
     let mut token =
         register(to, &new, Credential::new(&args.name, secret.expose())).await.inspect_err(|failure| {
-            if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_permanent_rejection()) {
+            if let Some(file) = args.out.as_ref()
+                && is_new
+                && failure.is_permanent_rejection()
+            {
                 // A retry would mistake the file for an existing client's token. If the removal fails, the leftover secret grants no access.
                 let _ = std::fs::remove_file(file);
             }
