@@ -288,7 +288,9 @@ fn layers(
         ("--allow-insecure-listen", "listen.allow_insecure", args.allow_insecure_listen),
         ("--accept-restored", "access.accept_restored", args.accept_restored),
     ] {
-        flags.extend(is_given.then(|| (flag.to_owned(), key.to_owned(), "true".to_owned())));
+        if is_given {
+            flags.push((flag.to_owned(), key.to_owned(), "true".to_owned()));
+        }
     }
     // A name that is not UTF-8 can't be a setting. A value that is not UTF-8 is converted lossily, and reported if it doesn't parse.
     let environment = environment

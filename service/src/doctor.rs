@@ -92,9 +92,9 @@ pub fn run(data: &Path, as_json: bool) -> anyhow::Result<(String, bool)> {
     let (node, identity_problem) = match directory.node() {
         Ok(None) if has_peers => (None, Some("the file is missing".to_owned())),
         Ok(node) => (node, None),
-        Err(error) => match error.node_corruption().filter(|_| has_peers) {
-            Some(reason) => (None, Some(reason.to_owned())),
-            None => return Err(error.into()),
+        Err(error) => match error.node_corruption() {
+            Some(reason) if has_peers => (None, Some(reason.to_owned())),
+            _ => return Err(error.into()),
         },
     };
     let has_log = directory.wal().is_dir();
@@ -196,7 +196,9 @@ pub fn run(data: &Path, as_json: bool) -> anyhow::Result<(String, bool)> {
             progress: note.progress.clone(),
         })
     });
-    if let Some(restore) = note.filter(|_| !activated) {
+    if let Some(restore) = note
+        && !activated
+    {
         let unfinished =
             format!("a restore of branch {} has not finished ({})", restore.branch, restore.progress);
         // The progress text of a salvage already names its command.
@@ -204,7 +206,9 @@ pub fn run(data: &Path, as_json: bool) -> anyhow::Result<(String, bool)> {
         let command = if is_salvage { "" } else { "; run `duramen-restore hydrate` again to resume it" };
         advice.push(unfinished + command);
     }
-    if let Some(archive) = node.as_ref().and_then(|node| node.archive).filter(|_| activated) {
+    if let Some(archive) = node.as_ref().and_then(|node| node.archive)
+        && activated
+    {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let hydrated = directory.hydrated();
         for (file, problem) in runtime.block_on(duramen_restore_core::damaged_hydrated(&hydrated, archive))? {

@@ -146,7 +146,9 @@ impl Report {
                 format!("cluster.shards is {theirs} there, and {ours} here"),
             );
         }
-        if let Some(theirs) = other.archive.as_ref().filter(|_| other.archive != own.archive) {
+        if let Some(theirs) = other.archive.as_ref()
+            && other.archive != own.archive
+        {
             self.add(
                 address,
                 Check::Settings,
