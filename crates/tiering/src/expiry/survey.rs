@@ -83,33 +83,37 @@ impl Survey {
             let seen = ViewRow::whole(log, row);
             let row = &*seen.row;
             let size = present.size_of(&seen).await?;
-            let mut due =
-                old.due(row.first..row.end).map(|due| if due > floor.age_seconds { due } else { 0 });
-            let must_be_there = due.is_none_or(|due| due == Expired::NEVER_DUE);
-            if must_be_there && !lost.has(&seen.key()) {
+            let mut schedule = Schedule::of(old.due(row.first..row.end), floor);
+            if !schedule.allows_absence() && !lost.has(&seen.key()) {
                 self.check_size(&seen.key(), row.bytes, size);
             }
-            let is_first = is_first_segment(row);
-            let root =
-                || roots.iter().find_map(|root| root.keeps(&seen)).or(is_first.then_some(Reason::Replay));
-            let kept = size.map(|_| root());
-            if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != Expired::NEVER_DUE) {
-                changed = true;
-                due = Some(Expired::NEVER_DUE);
-            }
-            match kept {
-                None if must_be_there && root().is_none() => {
-                    (changed, due) = (true, Some(floor.age_seconds + DELETION_DELAY.as_secs()))
+            match SegmentState::of(&seen, size.is_some(), schedule, roots) {
+                SegmentState::Retained(reason) => {
+                    if matches!(schedule, Schedule::DueAt(_) | Schedule::Due) {
+                        changed = true;
+                        schedule = Schedule::Cancelled;
+                    }
+                    if row.last_time > floor.time {
+                        self.within.add(row);
+                    } else {
+                        self.stays.entry(reason).or_default().add(row);
+                    }
                 }
-                None if !must_be_there => {
-                    self.has_expired = true;
-                    self.needs_expired |=
-                        roots.iter().any(|root| root.is_active && root.keeps(&seen).is_some());
+                SegmentState::Waiting => {
+                    let delay = if floor.is_hurried() { HURRIED_DELETION_DELAY } else { DELETION_DELAY };
+                    let latest = floor.age_seconds + delay.as_secs();
+                    let due = match schedule {
+                        Schedule::DueAt(due) if due <= latest || !floor.is_hurried() => due,
+                        _ => {
+                            changed = true;
+                            latest
+                        }
+                    };
+                    schedule = Schedule::DueAt(due);
+                    self.first_due = Some(self.first_due.map_or(due, |first| first.min(due)));
+                    self.waiting.add(row);
                 }
-                None => {}
-                Some(Some(_)) if row.last_time > floor.time => self.within.add(row),
-                Some(Some(reason)) => self.stays.entry(reason).or_default().add(row),
-                Some(None) if due == Some(0) => {
+                SegmentState::Due => {
                     if self.deletable.as_ref().is_none_or(|deletable| deletable.contains(&seen.key())) {
                         self.to_delete.add(row);
                         self.due.push(seen.key());
@@ -117,18 +121,18 @@ impl Survey {
                         self.waiting.add(row);
                     }
                 }
-                Some(None) => {
-                    let delay = if floor.is_hurried() { HURRIED_DELETION_DELAY } else { DELETION_DELAY };
-                    let latest = floor.age_seconds + delay.as_secs();
-                    due = due
-                        .filter(|due| *due != Expired::NEVER_DUE && (*due <= latest || !floor.is_hurried()));
-                    changed |= due.is_none();
-                    due = due.or(Some(latest));
-                    self.first_due = self.first_due.or(due).min(due);
-                    self.waiting.add(row);
+                SegmentState::Expired => {
+                    self.has_expired = true;
+                    self.needs_expired |=
+                        roots.iter().any(|root| root.is_active && root.keeps(&seen).is_some());
                 }
+                SegmentState::LostAndUnneeded => {
+                    changed = true;
+                    schedule = Schedule::DueAt(floor.age_seconds + DELETION_DELAY.as_secs());
+                }
+                SegmentState::LostAndNeeded => {}
             }
-            if let Some(due) = due {
+            if let Some(due) = schedule.noted_age() {
                 note.push(row, due);
             }
         }
@@ -168,6 +172,78 @@ impl Survey {
             Some(found) => format!("{key} has {found} bytes instead of {bytes}"),
             None => format!("{key} is missing"),
         });
+    }
+}
+
+/// What a shard's expiry note says about the deletion of one segment.
+#[derive(Clone, Copy)]
+enum Schedule {
+    /// The note doesn't list all of the segment's entries.
+    Unlisted,
+    /// The segment was noted, and was then needed again.
+    Cancelled,
+    /// The segment may be deleted once the retention horizon has this age, in seconds.
+    DueAt(u64),
+    /// The retention horizon has reached the noted age.
+    Due,
+}
+
+impl Schedule {
+    fn of(noted_age: Option<u64>, floor: &Floor) -> Self {
+        match noted_age {
+            None => Self::Unlisted,
+            Some(age) if age <= floor.age_seconds => Self::Due,
+            Some(Expired::NEVER_DUE) => Self::Cancelled,
+            Some(age) => Self::DueAt(age),
+        }
+    }
+
+    /// Whether the note explains a missing segment.
+    fn allows_absence(self) -> bool {
+        matches!(self, Self::DueAt(_) | Self::Due)
+    }
+
+    /// The age to write in the next note. All due segments get 0, so that adjacent ones share a range.
+    fn noted_age(self) -> Option<u64> {
+        match self {
+            Self::Unlisted => None,
+            Self::Cancelled => Some(Expired::NEVER_DUE),
+            Self::DueAt(age) => Some(age),
+            Self::Due => Some(0),
+        }
+    }
+}
+
+/// The state of a segment, which follows from whether it exists, whether it is needed, and its schedule.
+enum SegmentState {
+    /// The segment exists and is needed.
+    Retained(Reason),
+    /// The segment exists and is unneeded, but is not due yet.
+    Waiting,
+    /// The segment exists, is unneeded, and is due. No other state leads to a deletion.
+    Due,
+    /// The segment is missing, and the note explains that.
+    Expired,
+    /// The segment is missing without an explanation, and is unneeded. The survey fails unless the loss was accepted.
+    LostAndUnneeded,
+    /// The segment is missing without an explanation, and is needed. The survey fails unless the loss was accepted.
+    LostAndNeeded,
+}
+
+impl SegmentState {
+    fn of(segment: &ViewRow, exists: bool, schedule: Schedule, roots: &[RetentionRoot]) -> Self {
+        if !exists && schedule.allows_absence() {
+            return Self::Expired;
+        }
+        let of_roots = roots.iter().find_map(|root| root.keeps(segment));
+        let reason = of_roots.or(is_first_segment(&segment.row).then_some(Reason::Replay));
+        match reason {
+            Some(reason) if exists => Self::Retained(reason),
+            Some(_) => Self::LostAndNeeded,
+            None if !exists => Self::LostAndUnneeded,
+            None if matches!(schedule, Schedule::Due) => Self::Due,
+            None => Self::Waiting,
+        }
     }
 }
 
