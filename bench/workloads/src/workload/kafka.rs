@@ -210,7 +210,7 @@ pub async fn catch_up(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
 enum Crowd {
     Reading,
     Hanging,
-    /// They read from an unrelated node, which shows how much of the delay comes from sharing the machine.
+    /// The consumers read from an unrelated node, which shows how much of the delay comes from sharing the machine.
     Elsewhere,
 }
 
