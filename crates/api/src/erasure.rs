@@ -25,7 +25,7 @@ pub struct OldFile {
     /// `wal`, `recycled`, `displaced`, `hydrated` or `leftover`.
     pub kind: String,
     pub path: String,
-    /// It has no record from before this time, in microseconds since 1970. It is 0 if the records may have any age.
+    /// A lower bound for the times of the file's records, in microseconds since 1970. It is 0 if the records may have any age.
     pub oldest: u64,
     /// What removes the file.
     pub advice: String,

@@ -135,7 +135,7 @@ pub struct RestorePlan {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TopicRestorePlan {
-    /// Its cursors are those of partition 0. Everything else in it covers the whole topic.
+    /// The plan for the whole topic, except that its cursors are only those of partition 0.
     pub plan: RestorePlan,
     /// Each change with the number of its partition.
     pub partition_cursors: Vec<(u32, CursorChange)>,
