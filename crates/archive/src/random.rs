@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 pub struct Random(Arc<Mutex<StdRng>>);
 
 impl Random {
-    /// The same seed gives the same sequence: for simulations and tests.
+    /// Creates a source whose sequence depends only on `seed`, for simulations and tests.
     pub fn from_seed(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }

@@ -20,7 +20,7 @@ use crate::{Branch, FormatError, Hold, MAX_PUT_BYTES, ObjectKey, Result, Store, 
 const DOCUMENT: Document = Document { format: "duramen-floor", oldest: 1, version: 2 };
 /// The version of an archive that is not merged, which every release reads.
 const WITHOUT_MERGING: Document = Document { version: 1, ..DOCUMENT };
-/// The ids of rewritten objects have 32 bits for a horizon's number.
+/// The exclusive limit of a horizon's number in an archive with merging. The ids of rewritten objects have 32 bits for that number.
 const MAX_MERGING_NUMBER: u64 = 1 << 31;
 
 /// A retention horizon: the history that expiry promises to keep.

@@ -207,19 +207,20 @@ impl Store {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The same store with other limits.
+    /// Returns a handle to this store with other limits.
     #[must_use]
     pub fn with_limits(&self, limits: Limits) -> Self {
         Self { inner: Arc::new(Inner { limits, ..Inner::clone(&self.inner) }) }
     }
 
-    /// The same store with an encryption key, as if [`StoreOptions::key`] had named it.
+    /// Returns a handle to this store with an encryption key, as if [`StoreOptions::key`] had named it.
     #[must_use]
     pub fn with_key(&self, key: KeySource) -> Self {
         self.with_keyring(Keyring::new(Some(key), self.keyring().expected))
     }
 
-    /// The same store, except that the archive must have this key id, if one is given. [`StoreOptions::key_id`] takes precedence.
+    /// Returns a handle to this store that requires the archive to have this key id, if one is given. [`StoreOptions::key_id`] takes
+    /// precedence.
     #[must_use]
     pub fn expecting_key_id(&self, id: Option<ExpectedKeyId>) -> Self {
         if id.is_none() || self.keyring().expected.is_some() {
@@ -261,7 +262,7 @@ impl Store {
         self.location()?.directory()
     }
 
-    /// The same store, except that a write after an outage first checks that the store still holds `archive`.
+    /// Returns a handle to this store whose writes after an outage first check that the store still holds `archive`.
     #[must_use]
     pub fn bound_to(&self, archive: ArchiveId) -> Self {
         let binding = Some(Arc::new(binding::Binding::new(archive)));
@@ -279,7 +280,8 @@ impl Store {
         self.inner.ignores_floor
     }
 
-    /// The same store, except that readers fail at an unusable base or rewritten segment, instead of reading the objects that it replaced.
+    /// Returns a handle to this store whose readers fail at an unusable base or rewritten segment, instead of reading the objects that it
+    /// replaced.
     #[must_use]
     pub fn without_fallback(&self) -> Self {
         Self { inner: Arc::new(Inner { suspects: None, ..Inner::clone(&self.inner) }) }
@@ -304,15 +306,15 @@ impl Store {
         self.inner.suspects.as_ref().is_some_and(|suspects| suspects.lock().contains(&id))
     }
 
-    /// The same store, except that new objects stay in memory and the archive is never changed. Reads find those objects, but listings
-    /// show only the archive.
+    /// Returns a handle to this store that keeps new objects in memory and never changes the archive. Reads find those objects, but
+    /// listings show only the archive.
     #[must_use]
     pub fn with_writes_in_memory(&self) -> Self {
         let objects = Arc::new(overlay::Overlay::new(Arc::clone(&self.inner.objects)));
         Self { inner: Arc::new(Inner { objects, create_only: None, ..Inner::clone(&self.inner) }) }
     }
 
-    /// The same store with its object access wrapped, for fault injection or measuring.
+    /// Returns a handle to this store with its object access wrapped, for fault injection or measuring.
     #[must_use]
     pub fn wrapped(&self, wrap: impl FnOnce(Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore>) -> Self {
         let objects = wrap(Arc::clone(&self.inner.objects));

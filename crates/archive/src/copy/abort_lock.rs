@@ -43,7 +43,7 @@ pub(super) struct AbortLock<'a> {
 }
 
 impl<'a> AbortLock<'a> {
-    /// Fails with [`CopyError::AbortRunning`] if the lock is held, unless the holder's number is `take_over`.
+    /// Takes the lock. Fails with [`CopyError::AbortRunning`] if the lock is held, unless the holder's number is `take_over`.
     pub(super) async fn acquire(source: &'a Store, take_over: Option<u64>) -> Result<Self> {
         let last = last_number(source).await?;
         if let Some(number) = last

@@ -3,7 +3,7 @@
 use duramen_types::{BranchName, LevelTooLow, ShardId, counted};
 use uuid::Uuid;
 
-/// Running the same step again is always safe.
+/// Why a step of an archive copy has failed. Running the same step again is always safe.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {

@@ -77,7 +77,7 @@ impl KeyCommand {
     }
 }
 
-/// A path or a name can look like base64 without padding.
+/// Whether `word` looks like a key itself. Base64 counts only with padding, because a path or a name can look like base64 without it.
 fn is_pasted_key(word: &str) -> bool {
     parse_secret(word).is_some() && (word.ends_with('=') || word.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }

@@ -44,7 +44,7 @@ pub struct KeyEntry {
 #[non_exhaustive]
 pub enum KeyState {
     Active,
-    /// It was added before the store's own key, so a rotation may have destroyed it.
+    /// The key was added before the store's own key, so a rotation may have destroyed it.
     Superseded,
     Retired,
 }

@@ -48,7 +48,7 @@ impl KeyPath {
     }
 }
 
-/// The message never quotes the value, which may be a key that was pasted by mistake.
+/// Why the text of a key source is invalid. The message never quotes the value, which may be a key that was pasted by mistake.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidKeySource {

@@ -49,7 +49,7 @@ struct Wanted {
     piece: Piece,
     name: String,
     has_retention: bool,
-    /// Its job can still be cancelled, so it may have expired.
+    /// Whether the piece may have expired, because its job can still be cancelled.
     is_optional: bool,
 }
 

@@ -129,7 +129,8 @@ impl History {
         Scan { slices, next }
     }
 
-    /// Also returns the end of the segment, unless it completes the offsets.
+    /// Returns the slices of the segment's blocks that have the stream's `offsets`. Also returns the end of the segment, unless it
+    /// completes the offsets.
     async fn slices_in(
         self,
         segment: Arc<ViewRow>,

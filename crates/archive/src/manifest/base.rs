@@ -56,7 +56,7 @@ impl Base {
         })
     }
 
-    /// The same base without its choices of stand-ins; `None` if it has made none.
+    /// Returns a copy of this base without its choices of stand-ins, or `None` if it has made none.
     pub(super) fn without_stand_ins(&self) -> Option<Arc<Self>> {
         let has_any =
             self.segments.lock().values().any(|check| matches!(check.stand_in.get(), Some(Some(_))));

@@ -17,7 +17,7 @@ use crate::{BaseRef, Result, RewrittenKind};
 #[derive(Debug)]
 pub(super) struct Paginator {
     rows_per_page: usize,
-    /// By their ends.
+    /// The pages that exist already, by their end index.
     existing: BTreeMap<Index, Arc<PageRef>>,
     pages: Vec<Arc<PageRef>>,
     open: Page,

@@ -95,7 +95,7 @@ impl<'a> Table<'a> {
         Ok(found)
     }
 
-    /// The same as indexes. Reads only the pages that have more than one snapshot.
+    /// The index of every snapshot, in no particular order. Reads only the pages that have more than one snapshot.
     pub(super) async fn snapshot_indexes(self) -> Result<Vec<Index>> {
         let mut found: Vec<_> = self.state.snapshots.iter().map(|row| row.index).collect();
         for (page, first, last) in self.snapshot_pages() {

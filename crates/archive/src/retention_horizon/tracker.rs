@@ -19,7 +19,7 @@ pub(crate) struct HorizonTracker {
 struct Newest {
     /// The highest number that exists, or 0.
     number: u64,
-    /// That horizon, or its predecessor if it is corrupt.
+    /// The retention horizon with that number, or its predecessor if it is corrupt.
     floor: Option<Arc<Floor>>,
 }
 
@@ -60,7 +60,8 @@ impl HorizonTracker {
         self.known.lock().clone().filter(|newest| newest.number >= number)
     }
 
-    /// `number` is 0, or that of a horizon which is known to exist.
+    /// Returns the newest known horizon, and lists the store unless the cached one has at least this `number`. `number` must be 0, or that
+    /// of a horizon which is known to exist.
     fn at_least<'a>(&'a self, store: &'a Store, number: u64) -> BoxFuture<'a, Result<Newest>> {
         Box::pin(async move {
             if let Some(newest) = self.cached(number) {

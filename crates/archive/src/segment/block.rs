@@ -17,7 +17,7 @@ pub struct BlockBatch {
     pub stream: StreamId,
     /// The entry that carried the batch.
     pub index: Index,
-    /// That entry's effective time.
+    /// The effective time of the entry that carried the batch.
     pub time: HybridTime,
     /// The offset of the batch's first record. A duplicate has the offset of the original batch, and a rejected batch has 0.
     pub base: Offset,

@@ -110,7 +110,7 @@ impl EncryptedObject<'_> {
         })
     }
 
-    /// An [`Error::WrongSize`] has the stored size.
+    /// Reads and decrypts a range of the object's plaintext. An [`Error::WrongSize`] has the stored size.
     async fn read_range(&self, range: &Range<u64>, header: &HeaderSlot) -> Result<Bytes> {
         let (first, stored) = cobblestone::locate(range);
         let header = header.get_or_try_init(|| async {

@@ -12,7 +12,7 @@ use super::directory::{is_system_file, is_temporary_file};
 use crate::{Error, Result};
 
 impl Store {
-    /// Those that were last written by `time`. Other kinds of stores have none.
+    /// Lists the temporary files of a directory archive that were last written by `time`. Other kinds of stores have none.
     pub async fn interrupted_uploads(&self, time: HybridTime) -> Result<Vec<PathBuf>> {
         self.with_directory(move |root| find(root, time)).await
     }
