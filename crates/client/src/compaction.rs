@@ -28,7 +28,7 @@ pub struct PartitionCompaction {
     pub error: Option<String>,
     /// The number of readable offsets that are in the gaps of reverts.
     pub reverted_offsets: u64,
-    /// Those gaps, even if they are trimmed.
+    /// The gaps that reverts have left, including the trimmed ones.
     pub reverted: Gaps,
 }
 

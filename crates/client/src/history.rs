@@ -17,7 +17,7 @@ use crate::{Client, Error, Page, StreamRestore};
 pub struct StreamEvent {
     pub stream: String,
     pub id: StreamId,
-    /// It is `None` for a kind that only a newer client knows.
+    /// The kind of the event, or `None` for a kind that only a newer client knows.
     pub kind: Option<StreamEventKind>,
     pub time: HybridTime,
     /// The last time before the event. Restore to it to undo the event.

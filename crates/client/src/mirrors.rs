@@ -50,7 +50,7 @@ impl Client {
         self.topic_copies(mirror.to_string(), String::new(), as_of).await
     }
 
-    /// The same for any one topic, if it exists.
+    /// Describes the partitions and cursors of any one topic. Returns `None` if the topic doesn't exist.
     pub async fn topic_copy(
         &self,
         topic: &StreamName,

@@ -134,7 +134,7 @@ pub struct Reader {
     seen_tail: SeenTail,
     skipped_records: u64,
     view: ReadView,
-    /// It makes a resumed call return the same compacted records.
+    /// The view time from the last response. A resumed call sends it back, so that it returns the same compacted records.
     view_time: Option<u64>,
     gaps_end: Offset,
     first_undecided: Option<Offset>,

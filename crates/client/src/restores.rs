@@ -381,7 +381,7 @@ fn with_revert(
     response.map(|restore| (restore, revert))
 }
 
-/// Also returns the warnings.
+/// Sends the request for a tenant's restore, and returns the response with the warnings from its headers.
 async fn send_tenant_restore(
     mut log: LogClient<Channel>,
     request: tonic::Request<v1::RestoreTenantRequest>,
