@@ -22,7 +22,7 @@ pub struct Acceptance {
 }
 
 impl Acceptance {
-    /// With `only`, the other kinds of changes stay pending.
+    /// Plans the acceptance of a topic's pending changes. With `only`, the other kinds of changes stay pending.
     pub async fn plan(mirror: &Mirror, topic: &StreamName, only: Option<ChangeKind>) -> Result<Self> {
         // The copy is read first, so that it can't be the successor of the one that the changes concern.
         let copy = mirror

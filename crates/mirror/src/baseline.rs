@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::kafka::is_same_id;
 use crate::settings;
 
-/// For a copy that the mirror no longer follows, because it is frozen or promoted.
+/// The baseline after a copy that the mirror no longer follows, because it is frozen or promoted.
 pub(crate) fn after_copy(status: &MirrorStatus, name: &StreamName, copy: &TopicCopy) -> Baseline {
     let tails = copy.partitions.iter().map(|(index, partition)| (*index, partition.offsets.end));
     let offsets = match status.pending_of(name).find(|(kind, _)| kind.freezes()) {

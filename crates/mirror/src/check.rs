@@ -30,7 +30,7 @@ pub struct CheckReport {
     pub partitions: usize,
     pub cursors: usize,
     pub records: u64,
-    /// It has at most one for the records of each partition.
+    /// A description of each difference between the copy and Kafka. At most one concerns the records of each partition.
     pub differences: Vec<String>,
     /// The source's settings that Duramen doesn't support.
     pub unsupported_settings: BTreeSet<String>,
@@ -189,7 +189,8 @@ impl CheckReport {
         }
     }
 
-    /// A cursor must be between its group's offsets in the two snapshots.
+    /// Compares the copies' cursors with the groups' offsets on Kafka, and records the differences. A cursor must be between its group's
+    /// offsets in the two snapshots.
     fn compare_cursors(
         &mut self,
         copies: &BTreeMap<StreamName, TopicCopy>,

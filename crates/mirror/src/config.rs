@@ -46,7 +46,7 @@ impl Default for Config {
     }
 }
 
-/// The files are read again for each connection, so credentials can be rotated.
+/// How to connect to the Kafka cluster. The files that it names are read again for each connection, so credentials can be rotated.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct KafkaConfig {
@@ -199,7 +199,7 @@ impl Config {
         rules.into_iter().filter(|(holds, _)| !holds).map(|(_, mistake)| mistake).collect()
     }
 
-    /// Only a restore needs no name.
+    /// The mirror's name, or an error if the file has none. Only a restore needs no name.
     pub fn name(&self) -> Result<&MirrorName> {
         self.name.as_ref().ok_or_else(|| {
             Error::Config("the file needs a name before [kafka], such as name = \"prod\"".to_owned())

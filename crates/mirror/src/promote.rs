@@ -58,7 +58,7 @@ impl SourceState {
 }
 
 impl<'a> Promotion<'a> {
-    /// Without names, it covers the whole mirror.
+    /// Plans the promotion of the named topics, or of the whole mirror if `names` is empty.
     pub async fn plan(client: &Client, config: &'a Config, names: &[StreamName]) -> Result<Self> {
         let mirror = Mirror::new(client, config.name()?);
         let mut copies = mirror.topics(None).await?;
@@ -240,7 +240,7 @@ impl<'a> Promotion<'a> {
         ))
     }
 
-    /// Also returns a group whose members may be reading the topics.
+    /// Reads the high watermarks and group offsets of the topics on Kafka. Also returns a group whose members may be reading the topics.
     async fn source_state(&self, kafka: &Kafka) -> Result<(SourceState, Option<String>)> {
         let metadata = kafka.metadata(None).await?;
         let mut names = self.topics.clone();
@@ -275,7 +275,7 @@ impl<'a> Promotion<'a> {
         Ok((state, active))
     }
 
-    /// It can be repeated after any error, and may add to the warnings.
+    /// Carries out the promotion. The call can be repeated after any error, and may add to the warnings.
     pub async fn apply(&mut self) -> Result {
         self.reload().await?;
         // The decision clears the pending changes, so a repeated command could not do this any more.

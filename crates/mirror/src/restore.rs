@@ -59,7 +59,7 @@ pub struct RestorePlan {
     pub partitions: u32,
     /// The source's offsets, which include its gaps.
     pub offsets: u64,
-    /// It is `None` if the topic exists.
+    /// The replication factor of the topic to create, or `None` if the topic exists.
     pub replication_factor: Option<u16>,
     /// The offsets that the restore deletes on Kafka.
     pub truncated_offsets: u64,
@@ -160,7 +160,8 @@ impl Restore {
         Ok(written.values().map(|written| written.offsets.end.since(written.offsets.start)).sum())
     }
 
-    /// A copy with a pending trim can exceed its size limit, and Kafka would then delete the oldest records at once.
+    /// Raises `retention.bytes` if the largest partition exceeds it, or only warns if the operator chose the value. A copy with a pending
+    /// trim can exceed its size limit, and Kafka would then delete the oldest records at once.
     fn fit_size_limit(&mut self, largest_partition: u64) {
         let RestorePlan { settings, warnings, .. } = &mut self.plan;
         if !has_policy(settings, "delete") {

@@ -55,7 +55,7 @@ pub struct Selection {
     pub cluster_id: String,
     /// Each with its number of partitions.
     pub topics: BTreeMap<StreamName, u32>,
-    /// Those that have offsets in the topics.
+    /// The consumer groups that have offsets in the selected topics.
     pub groups: Vec<String>,
     /// The selected groups that can't be copied, each with the reason.
     pub skipped: BTreeMap<String, String>,

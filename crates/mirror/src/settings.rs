@@ -48,7 +48,7 @@ pub(crate) fn source_id(topic: &TopicConfig) -> Uuid {
     topic.mirror_source().and_then(|id| id.parse().ok()).unwrap_or_default()
 }
 
-/// It is `None` if there is no limit.
+/// The value of a limit such as `retention.ms`, or `None` if there is no limit.
 pub(crate) fn limit(settings: &Settings, name: &str) -> Option<u64> {
     settings.get(name)?.parse().ok()
 }

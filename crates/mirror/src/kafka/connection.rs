@@ -23,13 +23,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Brokers and load balancers close idle connections.
 const MAX_IDLE: Duration = Duration::from_secs(120);
-/// It has room for the largest batch that a node can accept.
+/// The size limit of a response, which has room for the largest batch that a node can accept.
 const MAX_RESPONSE_BYTES: usize = 40 << 20;
 
 trait Socket: AsyncRead + AsyncWrite + Unpin + Debug {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Debug> Socket for T {}
 
-/// It must be dropped after an error or a cancelled call.
+/// A connection to one Kafka broker. It must be dropped after an error or a cancelled call.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(super) address: String,

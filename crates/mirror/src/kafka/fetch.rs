@@ -21,13 +21,14 @@ const MIN_BYTES: i32 = 1 << 20;
 /// One partition's part of a response.
 #[derive(Debug)]
 pub(crate) struct Fetched {
-    /// Each with whether it has committed records. They are in order, and before `stable`.
+    /// The batches in order, each with whether it has committed records. All of them are before `stable`.
     pub(crate) batches: Vec<(FetchedBatch, bool)>,
     pub(crate) stable: Offset,
 }
 
 impl Fetched {
-    /// Only a batch moves the position. A response may also be empty because of a quota or its size limit.
+    /// The end of the last batch, if there is one. Only a batch moves the position. A response may also be empty because of a quota or its
+    /// size limit.
     pub(crate) fn end(&self) -> Option<Offset> {
         self.batches.last().map(|(batch, _)| batch.offsets.end)
     }
@@ -69,7 +70,8 @@ impl Fetched {
     }
 }
 
-/// Each partition has its leader's epoch and its position. The broker fills the response in this order.
+/// Builds a fetch request for committed records. Each partition comes with its leader's epoch and its position. The broker fills the
+/// response in this order.
 pub(crate) fn request<'a>(
     partitions: impl IntoIterator<Item = (&'a Partition, i32, Offset)>,
     max_bytes: i32,

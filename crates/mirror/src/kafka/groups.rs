@@ -30,9 +30,9 @@ pub(crate) struct Group<'a> {
     kafka: &'a Kafka,
     pub(crate) name: String,
     coordinator: String,
-    /// It is empty unless the list of groups has it.
+    /// The group's state according to the list of groups. It is empty if the group was not listed, or was listed without a state.
     state: String,
-    /// Its progress is not stored as offsets. Only the list of groups tells.
+    /// Whether this is a share group, whose progress is not stored as offsets. Only the list of groups reports that.
     pub(crate) is_share_group: bool,
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn offsets_of(groups: &[Group<'_>]) -> Vec<Result<GroupOffsets>
 }
 
 impl<'a> Group<'a> {
-    /// The group need not exist.
+    /// Looks up the coordinator of a group. The group need not exist.
     pub(crate) async fn find(kafka: &'a Kafka, metadata: &Metadata, name: &str) -> Result<Self> {
         let found =
             kafka.call(&metadata.origin, &FindCoordinatorRequest::default().with_key(text(name))).await?;
@@ -109,7 +109,8 @@ impl<'a> Group<'a> {
         Ok(offsets)
     }
 
-    /// For a listed group. Only the list has the state of a group that uses the consumer protocol, and old brokers list no state.
+    /// Whether a listed group has members. Only the list has the state of a group that uses the consumer protocol, and old brokers list no
+    /// state.
     pub(crate) async fn has_members(&self) -> Result<bool> {
         if !self.state.is_empty() {
             return Ok(!matches!(self.state.as_str(), "Empty" | "Dead"));

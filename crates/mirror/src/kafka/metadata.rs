@@ -52,7 +52,7 @@ pub(crate) struct Leader {
 
 #[derive(Debug, Clone)]
 pub(crate) struct SourceTopic {
-    /// It is nil before Kafka 2.8.
+    /// Kafka's id of the topic, which is nil before Kafka 2.8.
     pub(crate) id: Uuid,
     pub(crate) replication_factor: usize,
     /// One for each partition, in order.

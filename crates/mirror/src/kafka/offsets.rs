@@ -21,7 +21,7 @@ pub(crate) type Offsets = BTreeMap<Partition, Offset>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Bound {
     Start = -2,
-    /// It includes the records of open transactions.
+    /// The end of the replicated records, including those of open transactions.
     HighWatermark = -1,
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn list(
     Ok(try_join_all(lists).await?.into_iter().flatten().collect())
 }
 
-/// The same for one broker. Each partition has the epoch in which the broker must lead it.
+/// Asks one broker for the offset of each partition at `bound`. Each partition comes with the epoch in which the broker must lead it.
 pub(crate) async fn list_at(
     kafka: &Kafka,
     address: &str,
@@ -73,7 +73,7 @@ pub(crate) async fn list_at(
 /// The leader's latest epoch that is not after the requested one, and its end. It is `None` if the leader knows no such epoch.
 pub(crate) type EpochEnd = Option<(u32, Offset)>;
 
-/// Each partition has its leader's current epoch, and the requested one.
+/// Asks a broker where a leader epoch ends in each partition. Each partition comes with its leader's current epoch and the requested one.
 pub(crate) async fn epoch_ends(
     connection: &mut Connection,
     partitions: &[(&Partition, i32, u32)],

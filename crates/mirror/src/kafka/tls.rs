@@ -36,7 +36,8 @@ pub(super) fn connect(config: &KafkaConfig, address: &str, socket: TcpStream) ->
     Ok(TlsConnector::from(Arc::new(tls)).connect(name, socket))
 }
 
-/// A token endpoint may have a public certificate, even if the brokers have private ones.
+/// The TLS settings for a token endpoint, which trust both `ca_file` and the system's certificates. The endpoint may have a public
+/// certificate, even if the brokers have private ones.
 pub(super) fn for_token_endpoint(config: &KafkaConfig) -> Result<ClientConfig> {
     let own = config.ca_file.as_deref().map(certificates).transpose()?.unwrap_or_default();
     trusting([own, SYSTEM_CERTIFICATES.clone()].concat())

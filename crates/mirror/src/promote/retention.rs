@@ -14,7 +14,8 @@ use crate::coverage::is_late;
 use crate::settings::{RETENTION_BYTES, RETENTION_MS, limit};
 use crate::{Result, Status};
 
-/// A forced promotion must be quick, even without the archive. A partition that needs a longer read counts as beyond its limits.
+/// The most bytes to read of one partition. A forced promotion must be quick, even without the archive. A partition that needs a longer
+/// read counts as beyond its limits.
 const MAX_READ_BYTES: u64 = 4 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 

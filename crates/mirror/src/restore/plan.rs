@@ -216,7 +216,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The copy of another cluster's topic may have kept the file's mirror from copying the topic of the same name.
+    /// Requires `--force` if the source is another mirror's copy from a different Kafka cluster. That copy may have kept the file's mirror
+    /// from copying the topic of the same name.
     async fn check_source_cluster(&mut self, owner: &MirrorName, owner_status: &Status) -> Result {
         let Restore { client, plan, .. } = &self.restore;
         let Some(name) = self.config.name().ok().filter(|name| *name != owner) else { return Ok(()) };
@@ -253,7 +254,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A stream may have kept the mirror from copying Kafka's topic of the same name.
+    /// Requires `--force` for an ordinary stream as the source, if the file's mirror exists and has not promoted it. The stream may have
+    /// kept the mirror from copying Kafka's topic of the same name.
     async fn check_ordinary_source(&mut self) -> Result {
         let Restore { client, plan, .. } = &self.restore;
         let Ok(name) = self.config.name() else { return Ok(()) };
@@ -266,7 +268,8 @@ impl Planner<'_> {
         self.require_force(what, "choose another time with --as-of, or add --force")
     }
 
-    /// A restore without records is usually a mistake. `target` is the id of Kafka's topic, if that exists.
+    /// Checks that the restore has records, because one without any is usually a mistake. `target` is the id of Kafka's topic, if that
+    /// exists.
     async fn check_records(&mut self, target: Option<Uuid>) -> Result {
         let Restore { client, copy, plan, .. } = &mut self.restore;
         if plan.offsets == 0 {
@@ -325,7 +328,7 @@ impl Planner<'_> {
         Ok(status.stored.freeze_of(&plan.topic).is_none().then_some(copy))
     }
 
-    /// A truncation must not delete the only copy of a record. `truncated` is the id of its topic.
+    /// Requires `--force` if a truncation would delete the only copy of a record. `truncated` is the id of the topic to truncate.
     async fn check_target_is_copied(&mut self, truncated: Option<Uuid>) -> Result {
         let copy = self.find_copy_of_target().await?;
         let Some(id) = truncated else { return Ok(()) };

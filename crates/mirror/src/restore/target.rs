@@ -24,7 +24,7 @@ use crate::{Error, Result};
 pub(crate) const PROGRESS_GROUP_PREFIX: &str = "duramen-restore-";
 
 const UNLIMITED: &str = "9223372036854775807";
-/// Kafka would otherwise delete, reject or restamp old records.
+/// The settings that a topic has while it is being restored. Kafka would otherwise delete, reject or restamp old records.
 const WHILE_RESTORING: [(&str, &str); 7] = [
     (CLEANUP_POLICY, "delete"),
     (RETENTION_MS, "-1"),
@@ -44,7 +44,8 @@ pub(super) enum Phase {
     Done,
 }
 
-/// The bases are the offsets of the progress group, and the rest is its metadata in partition 0.
+/// The state of a restore, which is stored on Kafka so that a later attempt can resume. The bases are the offsets of the progress group,
+/// and the rest is its metadata in partition 0.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Progress {
     /// The arguments that decide which records are restored.

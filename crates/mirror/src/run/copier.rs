@@ -361,7 +361,7 @@ impl Lane<'_> {
         Err(Error::NotReady(detail))
     }
 
-    /// Each append has its index in `results`.
+    /// Appends the copied batches, and records any failures in `results`. Each append comes with its index in `results`.
     async fn append(&self, appends: Vec<(usize, CopiedBatches)>, results: &mut [Result<Position>]) -> Result {
         if appends.is_empty() {
             return Ok(());

@@ -13,7 +13,7 @@ use crate::{Config, Result};
 
 /// How long a cursor stays after the source has lost it, which may have been an accident.
 const MISSING_CURSOR_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// In each partition. Short-lived groups would otherwise use up the stream's cursors.
+/// The most cursors that a partition keeps after the source has lost them. Short-lived groups would otherwise use up the stream's cursors.
 const MAX_MISSING_CURSORS: usize = 1000;
 
 type Topics = BTreeMap<StreamName, TopicCopy>;
@@ -21,7 +21,7 @@ type Topics = BTreeMap<StreamName, TopicCopy>;
 #[derive(Debug, Default)]
 pub(crate) struct SourceGroups {
     pub(crate) offsets: BTreeMap<CursorName, GroupOffsets>,
-    /// Each as "group NAME", with the reason.
+    /// The groups that are not copied, each as "group NAME" with the reason.
     pub(crate) skipped: BTreeMap<String, String>,
 }
 

@@ -36,7 +36,7 @@ struct Cycle {
     groups: SourceGroups,
     watermarks: Offsets,
     watermarks_read: Instant,
-    /// Their number before the watermarks were read.
+    /// The count of accepted losses before the watermarks were read. If it changes, the cycle is invalid.
     accepted_losses: u64,
     /// The copies that the offsets refer to.
     topics: BTreeMap<StreamName, TopicId>,
@@ -171,7 +171,8 @@ impl<'a> Cycles<'a> {
         Ok(())
     }
 
-    /// An unclean election may remove records that were not copied yet. The cycle could then wait forever.
+    /// Reports a loss and fails if a high watermark has gone back since the cycle read it. An unclean election may remove records that were
+    /// not copied yet, and the cycle could then wait forever.
     async fn check_watermarks(&self) -> Result {
         let Some(cycle) = &self.cycle else { return Ok(()) };
         let current = self.read_watermarks().await.unwrap_or_default();

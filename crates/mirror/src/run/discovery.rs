@@ -54,7 +54,7 @@ impl View {
 enum Outcome {
     Copied(TopicFacts),
     Skipped(String),
-    /// It is frozen, and the mirror has nothing to copy under its name.
+    /// The topic's copy is frozen, and the mirror has nothing to copy under its name.
     Retained,
 }
 
@@ -264,7 +264,8 @@ impl<'a> Discovery<'a> {
         if found.is_empty() { Err(Error::NotReady("no broker is reachable".to_owned())) } else { Ok(found) }
     }
 
-    /// For a copy whose topic is not in the source's list. That list also omits the topics for which a permission is missing.
+    /// Decides what happens to a copy whose topic is not in the source's list. That list also omits the topics for which a permission is
+    /// missing.
     async fn follow_missing(&self, view: &View, name: &StreamName) -> Result<Outcome> {
         let mirror = &self.session.mirror;
         // An operator must not accept a replacement that no longer exists.

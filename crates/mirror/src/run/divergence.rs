@@ -15,14 +15,16 @@ pub(super) struct CopyEnd {
 }
 
 impl CopyEnd {
-    /// `found` is the leader's response for the mark's epoch. A replica that has copied a compacted log may lack that epoch.
+    /// Whether the leader's log still reaches the end of the copy. `found` is the leader's response for the mark's epoch. A replica that
+    /// has copied a compacted log may lack that epoch.
     pub(super) fn is_within(self, found: EpochEnd) -> bool {
         found.is_some_and(|(epoch, end)| {
             end >= self.tail && (Some(epoch) == self.mark.epoch || self.is_compacted)
         })
     }
 
-    /// `first` is the first batch of a fetch at the last copied offset. Compaction rewrites or removes a batch, but keeps its epoch.
+    /// Whether the source's log continues the copy. `first` is the first batch of a fetch at the last copied offset. Compaction rewrites or
+    /// removes a batch, but keeps its epoch.
     pub(super) fn is_continued_by(self, first: &FetchedBatch) -> bool {
         if first.offsets.start >= self.tail {
             return self.is_compacted && first.mark.epoch >= self.mark.epoch;
