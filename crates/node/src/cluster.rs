@@ -85,7 +85,7 @@ use crate::shard_map::ShardRef;
 
 /// The pause between two runs of a member's periodic jobs, such as the status exchange.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// That pause just after a start, and until a new cluster is complete.
+/// The pause between two runs of the periodic jobs just after a start, and until a new cluster is complete.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a peer may take to respond with its status.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -119,7 +119,7 @@ duramen_types::impl_send_and_sync!(Cluster {
 });
 
 impl Cluster {
-    /// `peers` is `None` for a single node without a peer port.
+    /// Creates this node's part of the cluster. `peers` is `None` for a single node without a peer port.
     pub(crate) fn new(
         local: Arc<LocalNode>,
         corruption: Arc<Corruption>,

@@ -22,7 +22,7 @@ use crate::read::{PastStream, Reads};
 
 /// How long a cursor lookup waits for the archive to provide the age of the cursor's next record.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same timeout for the response to a commit.
+/// How long the response to a commit waits for the archive to provide the age of the cursor's next record.
 const COMMIT_LAG_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of cursors whose lag is looked up concurrently.
 const LAG_CONCURRENCY: usize = 64;

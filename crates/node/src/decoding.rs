@@ -84,7 +84,7 @@ pub(crate) struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    /// Of repeated headers, the last one counts.
+    /// Collects a record's key and value, and the schemas that its headers name for them. Of repeated headers, the last one counts.
     fn new(
         key: Option<&'a [u8]>,
         value: Option<&'a [u8]>,

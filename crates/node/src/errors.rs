@@ -139,7 +139,7 @@ pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
     }
 }
 
-/// The operation never reached the log.
+/// The error for an operation that never reached the log.
 pub fn not_proposed(what: impl std::fmt::Display, reason: &NotProposed) -> Error {
     let code = match reason {
         NotProposed::NotLeader(_)

@@ -52,7 +52,7 @@ pub struct ViewRequest {
 }
 
 impl ViewRequest {
-    /// `time` is the [`ReadSession::view_time`] of the read that this one resumes.
+    /// Selects the view of a read. `time` is the [`ReadSession::view_time`] of the read that this one resumes.
     pub const fn new(view: ReadView, time: Option<HybridTime>) -> Self {
         Self { view, time }
     }

@@ -73,7 +73,8 @@ impl Searches {
         Self { reads, catch_ups, decoding, running: Semaphore::new(MAX_RUNNING), paused: Mutex::default() }
     }
 
-    /// `throttle` is charged for everything that is searched.
+    /// Returns the first page of a search, or the page that the request's token names. `throttle` is charged for everything that is
+    /// searched.
     pub(crate) async fn page(
         &self,
         request: &SearchRequest,

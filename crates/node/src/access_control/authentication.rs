@@ -47,15 +47,15 @@ pub struct Presented<'a> {
 }
 
 impl<'a> Presented<'a> {
-    /// `authorization` is the request's header of that name.
+    /// The credentials in a request's `authorization` header, which may be absent.
     pub fn header(authorization: Option<&[u8]>) -> Self {
         let token =
             authorization.ok_or(Invalid::Missing).and_then(|header| bearer(header).ok_or(Invalid::Malformed));
         Self { token, certificate: None, selects_tenant: false }
     }
 
-    /// For a client that names no tenant, so that its certificate's mapping gives it one. An invalid mapping then fails even if tokens are
-    /// optional, because the client's records would go to another tenant.
+    /// The credentials of a client that names no tenant, so that its certificate's mapping gives it one. An invalid mapping then fails even
+    /// if tokens are optional, because the client's records would go to another tenant.
     pub fn without_tenant() -> Self {
         Self { selects_tenant: true, ..Self::header(None) }
     }

@@ -25,7 +25,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct RestrictResponse {
     /// The restrictions would survive a power cut on that node.
     pub(super) saved: bool,
-    /// That node's bootstrap token, which it accepts even if it is revoked.
+    /// The responding node's bootstrap token, which that node accepts even if it is revoked.
     pub(super) first_token: Option<TokenHash>,
     pub(super) mode: Tokens,
 }

@@ -43,7 +43,7 @@ pub(crate) enum Invalid {
     Unknown,
     Revoked,
     Expired(Arc<Token>),
-    /// It is, or may be, a token of the history that this cluster was restored from.
+    /// The token belongs, or may belong, to the history that this cluster was restored from.
     Restored,
     NoCertificate,
     /// The client certificate is valid, but none of its names has a token.

@@ -18,7 +18,7 @@ pub(crate) enum Right {
     Observe,
 }
 
-/// Unknown fields are rejected, because a later release may use one to narrow a token's rights.
+/// A stored access token with its rights. Unknown fields are rejected, because a later release may use one to narrow a token's rights.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Token {
@@ -54,7 +54,8 @@ impl Token {
         }
     }
 
-    /// Such a token can create any other token, so it has all rights.
+    /// Whether the token has the `admin` permission for all tenants and streams. Such a token can create any other token, so it has all
+    /// rights.
     pub(crate) fn is_full_admin(&self) -> bool {
         self.allow.contains(&Right::Admin) && self.tenant.is_none() && self.streams.is_none()
     }

@@ -159,7 +159,8 @@ impl ShardQueue {
         taken
     }
 
-    /// Only the batches of idempotent producers are deduplicated. The others are dropped, which means an unknown outcome.
+    /// Puts the sent batches of idempotent producers back at the front of the queue, because only those are deduplicated. The others are
+    /// dropped, which means an unknown outcome.
     fn resend_idempotent(&self, sent: Vec<Queued>) {
         let mut appends = self.appends.lock();
         for queued in sent.into_iter().rev().filter(|queued| queued.append.batch.producer().is_some()) {

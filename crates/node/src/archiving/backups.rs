@@ -99,7 +99,7 @@ impl ArchiveTask {
     }
 }
 
-/// An unreadable branch is described by its error, so that it doesn't hide the other branches.
+/// Describes one branch of the archive. An unreadable branch is described by its error, so that it doesn't hide the other branches.
 async fn describe_branch(
     store: &Store,
     name: BranchName,

@@ -13,7 +13,7 @@ pub(super) struct Changes {
     user_ends: BTreeMap<ShardId, Index>,
     /// No user entry of those samples is later.
     local: HybridTime,
-    /// The same for the peers.
+    /// The latest time that a peer has announced. No user entry of the peers' samples is later.
     newest: HybridTime,
     /// The value of `newest` at the start of the last cycle that has closed each shard.
     covered: BTreeMap<ShardId, HybridTime>,

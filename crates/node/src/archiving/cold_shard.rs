@@ -89,7 +89,7 @@ impl ColdShard {
         Ok(found.map_or(offsets.end, |tail| tail.clamp(offsets.start, offsets.end)))
     }
 
-    /// Finding nothing is an error unless the history reaches the entry at `end`.
+    /// Converts the result of a search in the archive. Finding nothing is an error unless the history reaches the entry at `end`.
     fn complete(
         &self,
         found: std::result::Result<Option<Offset>, HistoryError>,
@@ -129,7 +129,7 @@ impl ColdShard {
         }
     }
 
-    /// If other objects hold the same records, the reader only has to locate them again.
+    /// Converts the error of a download. If other objects hold the same records, the reader only has to locate them again.
     async fn download_error(&self, error: &HistoryError) -> Error {
         match timeout(STORE_TIMEOUT, self.view.avoiding(error)).await {
             Ok(Some(_)) => Error::new(

@@ -86,7 +86,7 @@ impl Context {
         archive_error(error)
     }
 
-    /// The same for a history that may be partial. An object that a restore didn't download gives the error `rest`.
+    /// Converts the error of a read from a history that may be partial. An object that a restore didn't download gives the error `rest`.
     pub(super) fn partial_read_error(&self, error: &HistoryError, rest: Option<&Error>) -> Error {
         match rest {
             Some(rest) if error.missing().is_some() => rest.clone(),

@@ -43,7 +43,7 @@ const LAST_OBJECT_TRUST: Duration = Duration::from_secs(60);
 /// The shards that a cycle tries to upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CycleScope {
-    /// Those whose last upload succeeded.
+    /// The shards whose last upload succeeded.
     Working,
     All,
 }

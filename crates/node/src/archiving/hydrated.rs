@@ -33,7 +33,7 @@ impl HydratedFiles {
         Self { context, horizon }
     }
 
-    /// It never returns.
+    /// Deletes the local copies of erased segments after each erasure, and retries after a failure. Never returns.
     pub(super) async fn run(self: Arc<Self>) {
         let mut cleaned = None;
         loop {

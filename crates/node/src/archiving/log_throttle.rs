@@ -9,7 +9,8 @@ use super::errors::Activity;
 
 /// The minimum time between two log lines for an activity that keeps failing.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
-/// The same for an activity that has succeeded in between, so that a flapping store is reported as one problem.
+/// The minimum time between two log lines for an activity that has succeeded in between, so that a flapping store is reported as one
+/// problem.
 const FLAPPING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When each failing activity was last logged.
@@ -18,7 +19,7 @@ pub(super) struct LogThrottle(Mutex<BTreeMap<Activity, LastLine>>);
 
 #[derive(Debug)]
 struct LastLine {
-    /// On the monotonic clock.
+    /// When the line was logged, on the monotonic clock.
     at: Duration,
     /// Failures since then.
     suppressed: u64,

@@ -67,12 +67,12 @@ impl ArchiveTask {
         self.probe.run(PROBE_AGE).await;
     }
 
-    /// The same check without the cached result, for a step that can't be undone.
+    /// Checks the store without using the cached result, for a step that can't be undone.
     pub(crate) async fn probe_now(&self) {
         self.probe.run(Duration::ZERO).await;
     }
 
-    /// The same check for metrics. It runs every `archive.check_interval`, and more often while the store is failing.
+    /// Checks the store for the metrics, if a check is due: every `archive.check_interval`, and more often while the store is failing.
     pub async fn probe_in_time(&self) {
         let failing = self.context.errors.holds(Activity::Store);
         let age = if failing { PROBE_AGE } else { self.context.settings.archive.check_interval };

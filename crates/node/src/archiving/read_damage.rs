@@ -140,7 +140,8 @@ impl ReadDamage {
         self.file.save(&self.findings).await;
     }
 
-    /// Call it with each new report of a full verification.
+    /// Clears the history's finding if a later verification has covered the whole history, and checks the segments again. Call it with each
+    /// new report of a full verification.
     pub(super) fn note_verification(&self, report: &Verdict) {
         let began = report.time.before(Duration::from_millis(report.took_ms));
         let is_later = self.findings.lock().get(&Subject::History).is_some_and(|found| found.time < began);

@@ -17,7 +17,7 @@ use crate::errors::expired;
 const MAX_HORIZON_AGE: Duration = Duration::from_secs(600);
 /// Reads also look for a newer horizon this often, so that they stop returning records just after an `erase` command.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The read may need only the WAL, so it doesn't wait long for a store that is down.
+/// How long a read waits for that check. The read may need only the WAL, so it doesn't wait long for a store that is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 3600);

@@ -56,7 +56,7 @@ pub(super) struct Requests {
 /// The result of the latest upload that had waiters.
 #[derive(Debug, Clone, Copy, Default)]
 struct UploadResult {
-    /// It applies to the waits up to this number.
+    /// The number of the last wait that this result applies to.
     waiting: u64,
     archived: bool,
 }
@@ -64,7 +64,7 @@ struct UploadResult {
 /// Which unarchived entries justify an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum UploadTrigger {
-    /// Those that users caused.
+    /// Only the entries that users caused.
     UserEntries,
     /// The node's own as well.
     AnyEntry,

@@ -28,7 +28,7 @@ struct WatermarkFile {
     format_version: u32,
     archive: Option<ArchiveId>,
     branch: BranchName,
-    /// By shard.
+    /// The end of the archived entries, by shard.
     ends: Vec<Index>,
 }
 

@@ -37,7 +37,7 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    /// It never returns.
+    /// Keeps the placement map up to date while this node leads shard 0. Never returns.
     pub(super) async fn run(&self) {
         self.local.shards.wait_for_placement().await;
         // The map version and the observation for which nothing was left to do.

@@ -6,7 +6,7 @@ use duramen_api::status::{ClusterStatus, Finding, MemberStatus};
 
 /// A replica that lacks more entries than this is lagging.
 const MAX_LAG_ENTRIES: u64 = 10_000;
-/// So is one that lacks an entry older than this. A peer's position is up to two seconds old itself.
+/// A replica that lacks an entry of at least this age is lagging. A peer's position is up to two seconds old itself.
 const MAX_LAG_SECONDS: f64 = 5.0;
 
 /// What a node knows of its cluster beyond the status page.

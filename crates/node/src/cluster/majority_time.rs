@@ -48,7 +48,8 @@ impl Cluster {
         })
     }
 
-    /// With a replication factor, each shard has its own majority. Concurrent callers share one round of requests.
+    /// Waits, for a limited time, to hear the time of a majority of every shard. With a replication factor, each shard has its own
+    /// majority. Concurrent callers share one round of requests.
     async fn learn_time_of_all_shards(&self, peers: &Peers) {
         let asked = Instant::now();
         let learn = async {

@@ -89,7 +89,8 @@ impl Membership {
         .await;
     }
 
-    /// With a replication factor, every node is a learner of shard 0, and a few of them vote.
+    /// Updates the members of shard 0 to match the placement map. With a replication factor, every node is a learner of shard 0, and a few
+    /// of them vote.
     async fn reconcile_placed_meta(&self, map: &PlacementMap) -> std::io::Result<()> {
         let meta = self.local.shards.meta();
         let mut target = meta.replica_set();

@@ -53,7 +53,7 @@ impl Moves {
         self.errors.lock().get(&shard).cloned()
     }
 
-    /// It never returns. One shard never delays another.
+    /// Makes the membership of each shard that this node leads follow the placement map. One shard never delays another. Never returns.
     pub(super) async fn run(&self) {
         self.local.shards.wait_for_placement().await;
         let mut busy = BTreeSet::new();

@@ -6,7 +6,7 @@ use duramen_types::{ArchiveId, ClusterId, DecodeError, FeatureLevel, ShardId};
 
 use crate::pin::PinError;
 
-/// It travels as text.
+/// Why this node rejects a peer's request or status. The reason is sent as text.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Rejection {
     #[error(transparent)]

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{Cluster, Member, placement_status};
 use crate::placement::{self, NodeHealth, Nodes, Observation, PlacementMap, Zones};
 
-/// The planner may change the map ten times a second.
+/// The most attempts at a change that conflicts with another change of the map. The planner may change the map ten times a second.
 const MAX_ATTEMPTS: usize = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
 const LOAD_SAMPLE_TIME: Duration = Duration::from_secs(10);
@@ -133,7 +133,7 @@ impl Scaling<'_> {
         }
     }
 
-    /// With a `factor`, a cluster that has no map gets its first one.
+    /// Returns the placement map after a read barrier. With a `factor`, a cluster that has no map gets its first one.
     pub(super) async fn latest_map(self, factor: Option<u8>) -> Result<PlacementMap> {
         let shards = &self.cluster.local.shards;
         self.cluster.read_barrier(shards.meta()).await?;

@@ -28,12 +28,12 @@ pub(crate) fn select_topic(topic: &StreamRef) -> Selection {
     Selection::Topic(topic.tenant.clone(), topic.name.clone())
 }
 
-/// Only the part that was selected may be read.
+/// A shard's state, from a local replica or as an excerpt. Only the part that was selected may be read.
 #[derive(Debug, Clone)]
 pub(crate) enum StateRef {
-    /// It advances between two reads.
+    /// The live state of a local replica, which may advance between two reads.
     Replica(Arc<Shard>),
-    /// It may also be a past state, whose [`Self::shard`] must not be used.
+    /// A fixed excerpt of a state. It may also be a past state, whose [`Self::shard`] must not be used.
     Excerpt(Arc<ShardState>),
 }
 
@@ -86,7 +86,7 @@ impl TopicStates<'_> {
     }
 }
 
-/// The response is an encoded excerpt.
+/// A request for the selected part of a shard's state. The response is an encoded excerpt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ReadState {
     #[prost(bytes = "vec", tag = "1")]

@@ -142,7 +142,7 @@ async fn give_up(shard: &Shard, term: u64) -> Result<()> {
     done.map_err(|error| Error::new(Code::UnknownOutcome, format!("shard {}: {error}; try again", shard.id)))
 }
 
-/// Other shards may have given up their windows already.
+/// Turns an error into an unknown outcome, because other shards may have given up their windows already.
 fn interrupted(error: Error) -> Error {
     Error::new(Code::UnknownOutcome, error.message)
 }

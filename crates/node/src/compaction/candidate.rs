@@ -41,7 +41,7 @@ pub(super) struct Candidate {
     /// Consumers may have sized their buffers by the topic's `max.message.bytes`.
     pub(super) batch_bytes: usize,
     pub(super) now: HybridTime,
-    /// They end at the last stable offset.
+    /// The stream's offsets from its trim point to its last stable offset.
     pub(super) offsets: Range<Offset>,
     pub(super) tail: Offset,
     /// The bytes before `tail`.
@@ -63,7 +63,8 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// `aged` is the time by the clock of retention, which ignores jumps. Whatever a setting promises to keep ages by that clock.
+    /// Describes a stream for compaction, from its shard's current state. `aged` is the time by the clock of retention, which ignores
+    /// jumps. Whatever a setting promises to keep ages by that clock.
     pub(super) fn of(shard: &Arc<Shard>, id: StreamId, now: HybridTime, aged: HybridTime) -> Option<Self> {
         let is_just_restored = shard.view.pending_epoch().is_some();
         let state = shard.local_state();

@@ -43,7 +43,7 @@ pub(super) struct Input {
     layout: Layout,
     /// The batches that are read but not visited, each with its first offset.
     queue: VecDeque<(Offset, Batch)>,
-    /// Its end moves back if there are too many dirty records.
+    /// The offsets to read. Their end moves back if there are too many dirty records.
     pub(super) offsets: Range<Offset>,
     /// The number of visited records.
     pub(super) records: u64,

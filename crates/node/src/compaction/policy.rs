@@ -10,7 +10,8 @@ use duramen_types::kafka::settings::{DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
 use crate::topics::settings::number;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// These stand in for Kafka's active segment, unless a topic's segments are shorter or smaller.
+/// The age that a record must have before it is compacted. This and `MIN_DIRTY_BYTES` stand in for Kafka's active segment, unless a topic's
+/// segments are shorter or smaller.
 const MIN_RECORD_AGE: Duration = Duration::from_secs(300);
 const MIN_DIRTY_BYTES: u64 = 16 << 20;
 /// Images below this size need not pay for themselves, up to the daily total.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use duramen_wal::{Disk, File};
 
 const FILE_NAME: &str = "compaction.scratch";
-/// Much unwritten data would delay the WAL's next fsync.
+/// The scratch file is synced each time it grows by this much, because much unwritten data would delay the WAL's next fsync.
 const SYNC_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Spill {
         Ok(())
     }
 
-    /// The file has no name, so a crash frees its space too.
+    /// Creates the scratch file. The file has no name, so a crash frees its space too.
     fn create(&self) -> io::Result<File> {
         let path = self.directory.join(FILE_NAME);
         let file = self.disk.open(&path).or_else(|_| self.disk.create_private(&path))?;

@@ -41,7 +41,7 @@ impl Node {
         })
     }
 
-    /// An error must not claim that the change had no effect.
+    /// Describes a topic after a change. Any error becomes an unknown outcome, because it must not claim that the change had no effect.
     async fn describe_changed_topic(&self, name: &StreamRef) -> Result<TopicDescription> {
         self.describe_topic(name, None).await.map_err(|error| {
             let message = format!(

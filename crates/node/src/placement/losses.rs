@@ -53,12 +53,12 @@ impl LostPeriod {
         )
     }
 
-    /// For the plan of a restore to a time in this period.
+    /// The warning for the plan of a restore to a time in this period.
     pub(crate) fn warning(&self) -> String {
         format!("The restored records may be incomplete, because {}.", self.describe())
     }
 
-    /// For a read of a time in this period. A read has no warnings, so it must fail.
+    /// The error for a read of a time in this period. A read has no warnings, so it must fail.
     pub(crate) fn error(&self) -> Error {
         let message = format!(
             "{}; choose a time outside that period, or get the remaining records with a stream restore",

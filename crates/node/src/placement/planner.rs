@@ -12,16 +12,17 @@ use super::{Move, Nodes, PlacementMap, Wait, Zones};
 
 /// The number of shards that one node receives at once.
 const MOVES_PER_NODE: usize = 2;
-/// The same for shards with too few voters, and the total for shards that only lose voters. More elections at once would time out.
+/// The number of shards with too few voters that one node receives at once, and the total for shards that only lose voters. More elections
+/// at once would time out.
 const RESIZES_AT_ONCE: usize = 16;
 
-/// From best to worst.
+/// A node's health, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NodeHealth {
     Up,
-    /// It has started only recently, and may be in a crash loop.
+    /// The node has started only recently, and may be in a crash loop.
     Starting,
-    /// It votes, but should get nothing.
+    /// The node votes, but should get no further shard or leadership.
     Ineligible,
     /// The node responds, but has been unable to store entries for `cluster.replace_after`.
     Broken,
@@ -89,7 +90,8 @@ impl Observation {
     }
 }
 
-/// The map doesn't change if the cluster is as it should be.
+/// Takes the next planning step: updates the nodes, ends and starts moves, and chooses leaders. The map doesn't change if the cluster is as
+/// it should be.
 pub(crate) fn advance(map: &mut PlacementMap, seen: &Observation) {
     seen.update_nodes(map);
     tighten_zone_limit(map, seen);

@@ -41,9 +41,9 @@ pub(super) struct LimitedStream {
     /// Retention spares the records that an open transaction keeps from their readers.
     stable: Offset,
     bytes: u64,
-    /// None of them is empty.
+    /// The stream's pieces, without the empty ones.
     pieces: Vec<Piece>,
-    /// Its image, with the batches of that.
+    /// The stream's image, and the piece that has the image's batches.
     image: Option<(Image, Piece)>,
 }
 
@@ -71,7 +71,8 @@ impl LimitedStream {
         }
     }
 
-    /// A gap is trimmed only with the record after it. A consumer in the gap has missed nothing, so its offset must stay valid.
+    /// Moves the trim point `to` back to the start of any gap that it is in or at the end of. A gap is trimmed only with the record after
+    /// it. A consumer in the gap has missed nothing, so its offset must stay valid.
     fn sparing_gaps(&self, to: Offset) -> Offset {
         let gaps = self.pieces.iter().rev().filter(|piece| piece.is_gap());
         gaps.fold(to, |to, gap| if to <= gap.end { to.min(gap.start) } else { to })
@@ -90,7 +91,7 @@ pub(super) struct TrimSearch<'a> {
 }
 
 impl TrimSearch<'_> {
-    /// `cutoff` is the latest log time that the age limit removes.
+    /// Returns the offset to which the stream's retention limits trim it. `cutoff` is the latest log time that the age limit removes.
     pub(super) async fn run(mut self, cutoff: Option<HybridTime>) -> Result<Offset> {
         let stream = self.stream;
         let to = match &stream.image {

@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use super::ShardCall;
 use super::wire::{Executor, Method, WireRequest, WireResult, malformed};
 
-/// A larger response would end the connection, and all other calls on it.
+/// The size limit of a response. A larger one would end the connection, and all other calls on it.
 const MAX_RESPONSE_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES;
 
-/// It returns `None` if its component was dropped.
+/// A function that decodes and executes one kind of call. It returns `None` if its component was dropped.
 type Handler = Box<dyn Fn(Arc<Shard>, Bytes) -> Option<BoxFuture<'static, WireResult>> + Send + Sync>;
 
 #[derive(Default)]
@@ -36,7 +36,8 @@ impl fmt::Debug for Handlers {
 }
 
 impl Handlers {
-    /// It holds `component` only weakly, because the components hold the router.
+    /// Makes `execute` the handler of the calls of type `C`. The handler holds `component` only weakly, because the components hold the
+    /// router.
     pub(crate) fn register<T, C, F>(&self, component: &Arc<T>, execute: fn(Arc<T>, Arc<Shard>, C) -> F)
     where
         T: Send + Sync + 'static,

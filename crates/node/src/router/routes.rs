@@ -14,7 +14,8 @@ use super::{Announcement, LedShard};
 pub(crate) struct Routes {
     /// The placement of each node, including this one.
     nodes: RwLock<BTreeMap<ReplicaId, (NodePlacement, Announcement)>>,
-    /// It outlasts the leader's announcement, because the metrics count elections by it.
+    /// The highest term in which a leader of each shard was announced. It outlasts the announcement, because the metrics count elections by
+    /// it.
     highest_terms: RwLock<BTreeMap<ShardId, Term>>,
 }
 
@@ -73,7 +74,7 @@ impl Routes {
         self.nodes.read().get(&leader)?.1.led.get(&shard.get().into()).cloned()
     }
 
-    /// The leader of the latest term is first.
+    /// The shard's known voters with their roles. The leader of the latest term is first.
     pub(super) fn voters(&self, shard: ShardId) -> Vec<(ReplicaId, ReplicaRole)> {
         let mut voters = self.roles(shard);
         voters.retain(|(_, role)| *role != ReplicaRole::Learner);

@@ -17,7 +17,7 @@ const MAX_COMPILED_BYTES: usize = 64 << 10;
 /// No schema can make a larger number of an eight-byte key, so a search for one needs no request for such keys.
 const MAX_THREE_BYTE_NUMBER: u64 = 1 << 24;
 
-/// It is an error if the record's text could have matched, but is not available.
+/// Whether a record matches, or an error if the record's text could have matched but is not available.
 type IsMatch = std::result::Result<bool, duramen_schema::Error>;
 
 #[derive(Debug)]

@@ -94,7 +94,7 @@ impl Filter {
     }
 }
 
-/// A slice would keep the record's whole batch in memory.
+/// Copies a record out of its batch. A slice would keep the record's whole batch in memory.
 pub(super) fn copy(span: &Span, time: HybridTime, record: &RecordRef<'_>) -> FoundRecord {
     let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
     FoundRecord {

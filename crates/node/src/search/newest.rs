@@ -48,7 +48,7 @@ impl Selection {
 /// The part of a span that is not read yet.
 struct Unread {
     span: Arc<Span>,
-    /// Its end, with an upper bound for its times.
+    /// The end of the unread part, with an upper bound for its times.
     end: TopicPosition,
 }
 

@@ -56,7 +56,7 @@ struct Source {
 type Round = BTreeMap<TopicPosition, (Arc<Span>, Vec<RawBatch>)>;
 
 impl Scan {
-    /// No record in the spans may be before `start`.
+    /// Creates a scan of the spans from `start` on. No record in the spans may be before `start`.
     pub(super) fn new(
         shared: &Searches,
         topic: &StreamRef,
@@ -146,7 +146,7 @@ impl Scan {
         Ok(())
     }
 
-    /// The result is empty if it had to wait for the archive.
+    /// Reads the next chunks of the partitions that the merge waits for. The result is empty if it had to wait for the archive.
     async fn read(&self, chunk_bytes: usize, deadline: Instant) -> Result<Round> {
         let _request = self.catch_up.begin_request();
         let downloaded = self.catch_up.changed();
@@ -200,7 +200,7 @@ impl Scan {
         Ok(())
     }
 
-    /// If the records are not local, it starts to read them from the archive, and returns none.
+    /// Reads a chunk of one partition's batches. If the records are not local, it starts to read them from the archive, and returns none.
     async fn read_local(
         &self,
         source: &Source,

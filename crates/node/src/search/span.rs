@@ -111,8 +111,8 @@ impl<'a> Bounds<'a> {
         stream::iter(spans).buffered(CONCURRENT_PARTITIONS).try_collect().await
     }
 
-    /// `topic_restored` is the time of partition 0, which a restore swaps in last. `replaced` is the latest
-    /// [`last_replaced_time`] of the searched partitions.
+    /// Returns the span of one partition that the search covers. `topic_restored` is the time of partition 0, which a restore swaps in
+    /// last. `replaced` is the latest [`last_replaced_time`] of the searched partitions.
     async fn span(
         self,
         reads: &Reads,
@@ -172,7 +172,7 @@ pub(super) fn index_of(stream: &StreamInfo) -> u32 {
     stream.stream.name.partition_index()
 }
 
-/// No record of the partition has a later log time. An instant restore appends nothing, but gives its records a later time.
+/// An upper bound for the log times of the partition's records. An instant restore appends nothing, but gives its records a later time.
 pub(super) fn last_time(stream: &StreamInfo, layout: &Layout) -> HybridTime {
     stream.last_append.max(layout.last_assigned_time())
 }

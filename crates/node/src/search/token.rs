@@ -69,7 +69,7 @@ fn parse_held(text: &str) -> Option<(u32, Offset)> {
     partition.parse().ok().zip(stable.parse().ok())
 }
 
-/// It changes when a partition is trimmed or replaced. In the compacted view, each pass changes it too.
+/// A checksum of the partitions that changes when one is trimmed or replaced. In the compacted view, each compaction pass changes it too.
 pub(super) fn fingerprint(partitions: &[PartitionInfo], is_compacted: bool) -> u32 {
     checksum(partitions.iter().flat_map(|PartitionInfo { stream, layout, .. }| {
         let id = if is_compacted { layout.piece_at(stream.first).stream } else { stream.id };

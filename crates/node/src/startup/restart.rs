@@ -16,7 +16,8 @@ use crate::local::LocalNode;
 /// An epoch needs less free space than an append, so a short interval lets it begin about as soon as appends can.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Call it before the node serves clients. Returns the shards in which it has failed, because a full disk must not prevent reads.
+/// Begins a leader epoch in each shard that needs one. Call it before the node serves clients. Returns the shards in which it has failed,
+/// because a full disk must not prevent reads.
 pub(super) async fn begin_epochs(local: &LocalNode, catalog: &Catalog) -> Vec<Arc<Shard>> {
     let begin = async |shard: &Arc<Shard>| {
         let error = catalog.control_shard(shard, ControlOp::Restart, "leader epoch").await.err()?;

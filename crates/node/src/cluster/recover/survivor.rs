@@ -39,7 +39,7 @@ pub(in crate::cluster) struct InspectedReplica {
     pub term: u64,
     #[prost(uint64, tag = "3")]
     pub applied_time: u64,
-    /// It leads with a lease, and without the lost nodes.
+    /// Whether the replica leads with a lease, and without the lost nodes.
     #[prost(bool, tag = "4")]
     pub leads: bool,
     #[prost(bool, tag = "5")]
@@ -52,7 +52,7 @@ pub(in crate::cluster) struct InspectedReplica {
 }
 
 impl InspectedReplica {
-    /// The best log has the highest position.
+    /// The term and index of the replica's last entry. The best log has the highest position.
     pub(super) fn position(&self) -> Option<(Term, Index)> {
         self.last.map(EntryId::from).map(|last| (last.term, last.index))
     }
