@@ -172,8 +172,8 @@ pub struct Age {
 }
 
 impl Age {
-    /// `last` is the latest time in the log, and the only evidence of how long the node was down. It is trusted, so a jump that outlasts a
-    /// restart of the node is trusted too.
+    /// Starts the clock at `last`, which is the latest time in the log and the only evidence of how long the node was down. That time is
+    /// trusted, so a jump that outlasts a restart of the node is trusted too.
     pub fn new(clock: Arc<dyn Clock>, last: HybridTime) -> Self {
         let mut age = Self { clock, samples: VecDeque::new() };
         let monotonic = age.clock.monotonic();

@@ -14,7 +14,7 @@ pub const SALVAGE_ADVICE: &str = "If a majority of the disks is lost or corrupt,
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fence {
-    /// Its vote could elect a leader that lacks the entries too.
+    /// The node lacks entries that it once had. Its vote could elect a leader that lacks them too.
     #[error(
         "its data directory is an older copy, or its disk lost writes: shard {shard} ends at index {end}, \
          but node {witness} has seen it reach index {reached}"

@@ -15,7 +15,8 @@ use super::wire::{MessageKind, RequestKind};
 use super::{KnownPeer, PeerStatus, ReplicaId, ReplicaReport, RpcError, undecodable_response};
 
 const WHAT: &str = "peer status";
-/// It bounds the memory that decoding takes. The status of a node with 256 shards has about 60 KiB.
+/// The size limit of an encoded `Hello`, which bounds the memory that decoding takes. The status of a node with 256 shards has about 60
+/// KiB.
 const MAX_BYTES: usize = 1 << 20;
 
 /// The feature levels of one node: `active <= pinned <= supported`.
@@ -56,13 +57,13 @@ impl Levels {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Capabilities {
-    /// It handles the `AppendEntries` requests of a connection in order, so a leader may send several at once.
+    /// The node handles the `AppendEntries` requests of a connection in order, so a leader may send several at once.
     pub pipelining: bool,
-    /// It accepts `QuietShards` in place of heartbeats.
+    /// The node accepts `QuietShards` in place of heartbeats.
     pub quiet_shards: bool,
-    /// It serves the Kafka consumers of its zone as a follower.
+    /// The node serves the Kafka consumers of its zone as a follower.
     pub follower_fetches: bool,
-    /// It gives consecutive shards different leaders, and doesn't only balance their number.
+    /// The node gives consecutive shards different leaders, and doesn't only balance their number.
     pub spaced_leaders: bool,
 }
 

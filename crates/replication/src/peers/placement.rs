@@ -7,11 +7,11 @@ use duramen_types::{DecodeError, HybridTime, ShardId, Term};
 
 use super::{PeerStatus, ReplicaId, ReplicaReport};
 
-/// The order is that of preference for a call.
+/// A replica's role in its shard. The greatest role is preferred for a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ReplicaRole {
-    /// It accepts no calls.
+    /// A replica that doesn't vote, and accepts no calls.
     Learner,
     Follower,
     Leader(Term),

@@ -32,7 +32,7 @@ pub struct PeerStatus {
     /// The start of the current history, such as the restore position of the branch. No entry gets an earlier time.
     pub cut: Option<HybridTime>,
     pub version: String,
-    /// Its `node.zone`, or empty.
+    /// The node's `node.zone`, or empty.
     pub zone: String,
     /// The node has never been a member, and wants to join.
     pub is_new: bool,
@@ -40,7 +40,7 @@ pub struct PeerStatus {
     pub available: u64,
     /// Why the node is currently ineligible to lead.
     pub unfit: Option<String>,
-    /// Its `cluster.lease`.
+    /// The node's `cluster.lease`.
     pub lease: Duration,
     /// The number of voters that the node needs before it accepts appends.
     pub majority: u64,

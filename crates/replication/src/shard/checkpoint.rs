@@ -139,7 +139,7 @@ struct PendingWrite {
 pub type Done = watch::Receiver<()>;
 
 impl Checkpoints {
-    /// A checkpoint is due after every `due_after` bytes of applied entries.
+    /// Creates a writer of checkpoints, for which one is due after every `due_after` bytes of applied entries.
     pub fn new(
         disk: Arc<dyn Disk>,
         wal: Wal,

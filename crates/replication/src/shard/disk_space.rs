@@ -22,7 +22,7 @@ pub struct DiskSpace {
 /// The result of the latest attempt to free space.
 #[derive(Debug, Clone, Copy, Default)]
 struct Attempt {
-    /// It applies to the waits up to this number.
+    /// The number of the last wait that this attempt applies to.
     waiting: u64,
     freed: Freed,
 }

@@ -89,7 +89,7 @@ impl EntryReader {
         })
     }
 
-    /// Fails only if the first entry of `range` is unreadable.
+    /// Reads the first entries of `range`, and stops before any corrupt one. Fails only if the first entry of `range` is unreadable.
     fn read_intact_prefix(
         &self,
         mut range: Range<Index>,

@@ -85,8 +85,8 @@ impl Shard {
         contact.stuck = (log.flushed, if is_stuck { contact.stuck.1.saturating_add(1) } else { 0 });
     }
 
-    /// The library's random timeouts have long expired on a quiet shard, so all followers would campaign at once. They take turns instead,
-    /// in an order that differs between shards.
+    /// This follower's election timeout on a quiet shard. The library's random timeouts have long expired on a quiet shard, so all
+    /// followers would campaign at once. They take turns instead, in an order that differs between shards.
     fn quiet_election_timeout(&self, leader: ReplicaId) -> Duration {
         let followers: Vec<_> = self.raft.voter_ids().filter(|voter| *voter != leader.get()).collect();
         let before = followers.iter().take_while(|voter| *voter != self.raft.node_id()).count();

@@ -6,7 +6,7 @@ use openraft::error::{Fatal, RaftError};
 use super::NotProposed;
 use super::raft::ShardRaft;
 
-/// It travels as text, which the sender only logs.
+/// Why a replica rejects a peer's request. The reason is sent as text, which the peer only logs.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {

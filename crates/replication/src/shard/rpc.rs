@@ -95,7 +95,8 @@ fn write_append_head(request: &AppendEntriesRequest<ShardRaft>, out: &mut Writer
     out.count(request.entries.len());
 }
 
-/// The same bytes as [`Request::encode_for`], in chunks that share the entries' payloads and their checksums.
+/// Encodes an `AppendEntries` request in chunks that share the entries' payloads and their checksums. The bytes equal those of
+/// [`Request::encode_for`].
 pub(super) fn append_chunks(shard: ShardId, request: &AppendEntriesRequest<ShardRaft>) -> Chunks {
     let mut chunks = Chunks::default();
     let mut head = Writer::new();

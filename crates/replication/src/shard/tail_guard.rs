@@ -87,7 +87,7 @@ impl std::fmt::Debug for TailGuard {
 }
 
 impl TailGuard {
-    /// `raft` must have been started with elections disabled if the WAL is suspect.
+    /// Creates a guard that is suspect if the WAL is. In that case, `raft` must have been started with elections disabled.
     pub(super) fn new(shard: ShardId, raft: openraft::Raft<ShardRaft, Machine>, wal: Wal) -> Self {
         let state = if wal.is_suspect() { State::Suspect } else { State::Trusted };
         Self { shard, raft, wal, state: Mutex::new(state) }
