@@ -49,7 +49,7 @@ pub(crate) async fn data_states(view: &BranchView, plan: &Plan) -> Result<Vec<Sh
     Ok(states)
 }
 
-/// `states` are those of all data shards, in order.
+/// Finds where the shards disagree about topics and group offsets. `states` are those of all data shards, in order.
 pub(crate) fn compare(states: &[ShardState]) -> Vec<TopicDisagreement> {
     let states = Vec::from_iter(states);
     let is_lost = |shard, time| states.iter().any(|state| state.shard() == shard && state.time() < time);

@@ -21,7 +21,8 @@ use crate::{Observer, Plan, Step, plan};
 const CACHE_BYTES: usize = 64 << 20;
 const PAGE_SIZE: u32 = 1000;
 
-/// Fails at the first difference. Counts the equal streams, records and cursors in `report`.
+/// Compares the restored node with the archive, and fails at the first difference. Counts the equal streams, records and cursors in
+/// `report`.
 pub(super) async fn compare(
     client: &Client,
     view: &BranchView,

@@ -25,7 +25,7 @@ impl<'a> EarlierStates<'a> {
         Self { view, time, settlement: Settlement::default(), has_expired: false }
     }
 
-    /// It is `None` if the time is before the retention horizon.
+    /// Returns the shard's settled state just before the period, or `None` if that time is before the retention horizon.
     pub(super) async fn load(&mut self, shard: ShardId) -> Result<Option<ShardState>> {
         if !self.has_expired && !self.is_retained().await? {
             tracing::warn!(
@@ -63,12 +63,13 @@ impl<'a> EarlierStates<'a> {
 /// The batches of one stream that were undecided in an earlier state.
 pub(super) struct Undecided {
     pub(super) first: Offset,
-    /// It also has the batches that were aborted by then, which no reader returns.
+    /// The batches that the earlier state hides. They include those that were aborted by then, which no reader returns.
     hidden: Arc<Aborted>,
 }
 
 impl Undecided {
-    /// It looks for the stream by name, because a revert changes the id but keeps offsets and log times.
+    /// Returns the stream's batches that were undecided in `earlier`, if there are any. The stream is looked up by name, because a revert
+    /// changes the id but keeps offsets and log times.
     pub(super) fn of(earlier: &ShardState, stream: &Stream) -> Option<Self> {
         let (id, _) = earlier.find(&stream.tenant, &stream.name)?;
         let transactions = earlier.transactions();

@@ -9,7 +9,8 @@ use duramen_types::ShardId;
 use super::{Cutoff, each_entry_after};
 use crate::{Error, Plan, Result, point};
 
-/// It replays other shards only for a state that has open transactions or a rollback.
+/// Loads the shards' states as a restored cluster's readers would see them. Other shards are replayed only for a state that has open
+/// transactions or a rollback.
 pub(crate) struct SettledStates<'a> {
     view: &'a BranchView,
     plan: &'a Plan,
