@@ -58,7 +58,8 @@ impl AvroSchema {
     }
 }
 
-/// These settings are global. An embedding program that has made its own keeps them.
+/// Sets the Avro library's allocation limit, and makes it accept any name. These settings are global. An embedding program that has made
+/// its own keeps them.
 fn set_up_library() {
     util::max_allocation_bytes(MAX_ALLOCATED_BYTES);
     let _ = validator::set_schema_name_validator(Box::new(AnyName));

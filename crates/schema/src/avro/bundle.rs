@@ -82,7 +82,8 @@ impl Definitions {
     }
 }
 
-/// Also removes the logical types of strings, such as `uuid`, and makes a record of an error type.
+/// Removes the attributes that don't affect decoding. Also removes the logical types of strings, such as `uuid`, and makes a record of an
+/// error type.
 fn remove_ignored(members: &mut Map<String, Value>) {
     members.retain(|attribute, _| !IGNORED_ATTRIBUTES.contains(&attribute.as_str()));
     match members.get("type").and_then(Value::as_str) {

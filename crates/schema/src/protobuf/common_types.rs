@@ -1,9 +1,9 @@
 //! The common types that a schema may import without a reference, because the registry knows them. Only their wire formats are declared.
 
 enum Declaration {
-    /// Its fields are numbered from 1.
+    /// A message's name and its fields, which are numbered from 1.
     Message(&'static str, &'static [&'static str]),
-    /// Its values are numbered from 0.
+    /// An enum's name and its values, which are numbered from 0.
     Enum(&'static str, &'static str),
     Text(&'static str),
 }
