@@ -129,7 +129,8 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// The positions are loaded first, so a competing follower can't make them newer than the description.
+    /// Describes the source's partitions, with the generation's position in each. The positions are loaded first, so a competing follower
+    /// can't make them newer than the description.
     async fn partitions(&self, generation: i64) -> Result<Vec<Partition>, Error> {
         let load = move |sql: &_| Generation::load(sql, generation)?.unless_stale()?.positions(sql);
         let positions = self.database.read(load).await?;

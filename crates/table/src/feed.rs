@@ -29,8 +29,8 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// With [`ReadEnd::Never`], all partitions are read at once. If there are many, the feed ends as soon as it falls behind, because each
-    /// read would fill its own buffer.
+    /// Starts to read the partitions. With [`ReadEnd::Never`], all partitions are read at once. If there are many, the feed ends as soon as
+    /// it falls behind, because each read would fill its own buffer.
     pub fn start(client: &Client, partitions: Vec<Partition>, end: ReadEnd) -> Self {
         let slots = if end == ReadEnd::Never { partitions.len() } else { CONCURRENT_READS };
         let queue = Arc::new(Queue {

@@ -169,7 +169,8 @@ impl Follower {
         Attempt::new(&self.client, &self.source, &self.database, &*self.listener)
     }
 
-    /// A first build has served no rows, so it needs no operator if compaction has overtaken it.
+    /// Runs until `goal`, and restarts a first build once if compaction has overtaken it. Such a build has served no rows, so it needs no
+    /// operator.
     async fn run_or_restart_build(&self, goal: Goal) -> Result<(), Error> {
         let result = self.run(goal).await;
         if matches!(result, Err(Error::Stale(StaleReason::Compacted)))

@@ -60,7 +60,7 @@ impl Generation {
         Ok(generation)
     }
 
-    /// Fails with [`Error::Superseded`] if a rebuild has dropped the generation.
+    /// Loads the generation with this number. Fails with [`Error::Superseded`] if a rebuild has dropped it.
     pub fn load(sql: &Connection, number: i64) -> Result<Self, Error> {
         let mut select = sql.prepare_cached(
             "SELECT schema, is_built, stale, counters FROM duramen_generations WHERE generation = ?",

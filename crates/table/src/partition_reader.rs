@@ -25,7 +25,8 @@ pub struct PartitionReader {
     position: Position,
     /// The read starts one record early, and returns nothing until that record has been compared.
     is_verified: bool,
-    /// The same read in the compacted view. An interrupted build may have stopped within an image, whose log time only that view has.
+    /// A second reader of the same offsets, in the compacted view. An interrupted build may have stopped within an image, whose log time
+    /// only that view has.
     compacted: Option<Reader>,
 }
 

@@ -74,7 +74,8 @@ impl Position {
         Ok(())
     }
 
-    /// A cluster restore may keep the records of a transaction and discard its commit, which no log time shows.
+    /// Fails if a cluster restore may have discarded a commit that the table has applied. A restore may keep the records of a transaction
+    /// and discard its commit, which no log time shows.
     pub(crate) fn check_commits_survive(&self, restored_at: Option<HybridTime>) -> Result<(), StaleReason> {
         // Until a build has caught up, it only knows the times of its records.
         let was_current_before = self.last_time < self.current_at && Some(self.current_at) < restored_at;
