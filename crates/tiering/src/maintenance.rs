@@ -62,7 +62,7 @@ type Result<T> = std::result::Result<T, Error>;
 pub enum Progress {
     /// The run is about to rewrite these segments of a shard.
     Rewriting(Usage),
-    /// It has read a segment of this many bytes.
+    /// The run has read a segment of this many bytes.
     Read(u64),
     Sweeping,
 }

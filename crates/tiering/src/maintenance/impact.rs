@@ -42,7 +42,7 @@ impl Impact {
         Ok(impact)
     }
 
-    /// `period` has the times that are given up.
+    /// Adds what one shard loses if the times in `period` are given up.
     fn add(&mut self, state: &ShardState, period: &std::ops::Range<HybridTime>) {
         for (name, time) in state.restore_points() {
             if period.contains(&time) {

@@ -230,7 +230,7 @@ struct Segments<'a> {
     archive: ArchiveId,
     /// The first index and id of the segments at each end, the best first.
     by_end: BTreeMap<Index, Vec<(Index, SegmentId)>>,
-    /// The same for the accepted losses.
+    /// The first index and id of the segment at each end whose loss is accepted.
     lost: BTreeMap<Index, (Index, SegmentId)>,
     note: Expired,
 }
@@ -322,7 +322,8 @@ impl<'a> Segments<'a> {
         Ok(None)
     }
 
-    /// Also returns the keys of the rows whose segments are missing or corrupt, but have not expired.
+    /// Rebuilds the rows of the history up to `tip`. Also returns the keys of the rows whose segments are missing or corrupt, but have not
+    /// expired.
     async fn rows_up_to(&self, tip: HistoryPoint) -> Result<(Vec<SegmentRow>, Vec<String>)> {
         let mut pieces = Vec::new();
         let mut losses = Vec::new();

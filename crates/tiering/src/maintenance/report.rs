@@ -35,7 +35,7 @@ pub struct MergeReport {
     pub erases: bool,
     /// The segments that were merged or thinned. They are deleted a week later.
     pub rewritten: Usage,
-    /// Their replacements. A dry run knows neither these nor the dropped batches.
+    /// The segments that replace the rewritten ones. A dry run knows neither these nor the dropped batches.
     pub written: Usage,
     pub dropped_batches: u64,
     /// The replaced objects that were deleted.

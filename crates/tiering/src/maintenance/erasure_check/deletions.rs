@@ -46,7 +46,8 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// `state` is the one at the checked time, and `retained` is the one at the branch's retention horizon.
+    /// Collects a shard's deletions up to the checked time. `state` is the one at the checked time, and `retained` is the one at the
+    /// branch's retention horizon.
     pub(super) async fn at(
         history: &History,
         rows: &ShardView,
@@ -106,7 +107,8 @@ impl Deletions {
         tombstones.map(Tombstones::cause).or(trim.map(Trim::cause)).or_else(|| self.rescues.in_stream(stream))
     }
 
-    /// The same for a batch of an image, whenever that was written. Its source is unknown if its first entry has expired.
+    /// Why a batch of an image that starts at `base` may hold deleted records, whenever the image was written. The image's source is
+    /// unknown if its first entry has expired.
     pub(super) fn in_image(&self, image: StreamId, base: Offset) -> impl Iterator<Item = ErasureCause> {
         // An image that has become a piece is judged by `in_batch`.
         let known =

@@ -20,7 +20,8 @@ use crate::maintenance::Result;
 pub(super) struct KeyedTopics(BTreeMap<(TenantName, StreamName), KeyPlacement>);
 
 impl KeyedTopics {
-    /// `state` is the one at the checked time. It may precede `retained`, which is at the retention horizon.
+    /// Adds the key placement of one shard's partitions, for the topics that delete keys. `state` is the one at the checked time. It may
+    /// precede `retained`, which is at the retention horizon.
     pub(super) async fn add_shard(
         &mut self,
         history: &History,

@@ -38,8 +38,8 @@ pub(super) struct LaterRestores {
 }
 
 impl LaterRestores {
-    /// A journal is bounded, so this continues in the state just before its last evicted event. One entry can fill a whole journal, but
-    /// the restores that it has ended are still running in that state.
+    /// Collects a shard's stream restores that ran after `time`. A journal is bounded, so this continues in the state just before its last
+    /// evicted event. One entry can fill a whole journal, but the restores that it has ended are still running in that state.
     pub(super) async fn after(
         history: &History,
         rows: &ShardView,

@@ -10,7 +10,7 @@ use duramen_types::{HybridTime, Offset};
 /// Some offsets of one stream.
 pub(super) struct Records {
     pub rows: ShardView,
-    /// Its aborted records are visited too.
+    /// The stream's layout. Aborted records are visited too, even if the layout hides them.
     pub layout: Layout,
     pub offsets: Range<Offset>,
     /// Batches with a later log time are left out.

@@ -86,10 +86,11 @@ pub struct ErasureReport {
     /// The branch whose deletions were checked.
     pub branch: BranchName,
     pub before: HybridTime,
-    /// If the state at `before` has expired, a later one decides which of the earlier records are deleted. That can only find more.
+    /// The time of the state that decides which of the earlier records are deleted. It is later than `before` if the state at `before` has
+    /// expired, which can only find more.
     pub judged_at: HybridTime,
     pub checked_segments: u64,
-    /// It is empty if everything is erased.
+    /// The reasons why the erasure is incomplete. The list is empty if everything is erased.
     pub findings: Vec<ErasureFinding>,
     /// The streams that had to be gone.
     pub deleted_streams: Vec<String>,

@@ -10,11 +10,11 @@ use duramen_types::{BatchHeader, StreamId};
 use super::deletions::deletes_keys;
 use super::{ErasureCause, ErasureRequest};
 
-/// The values are the names of `~rescued` streams, with their tenant.
+/// The `~rescued` streams that may hold deleted records. The values of the maps are their names, with their tenant.
 pub(super) struct Rescues {
-    /// Those whose origin was deleted or replaced, or deletes keys.
+    /// The `~rescued` streams whose origin was deleted or replaced, or deletes keys.
     streams: BTreeMap<StreamId, String>,
-    /// By the id of each origin that deletes keys.
+    /// The `~rescued` stream of each origin that deletes keys, by the origin's id.
     compacted_origins: BTreeMap<StreamId, String>,
 }
 
@@ -44,7 +44,7 @@ impl Rescues {
         self.streams.get(&stream).map(|name| ErasureCause::Rescued { stream: name.clone() })
     }
 
-    /// The same for a batch that was written after the checked time. Its records are older than that entry.
+    /// Why a batch that was written after the checked time may hold deleted records. A rescued batch's records are older than its entry.
     pub(super) fn in_later_batch(&self, header: &BatchHeader, fate: Fate) -> Option<ErasureCause> {
         let name = self.compacted_origins.get(&header.stream)?;
         matches!(fate, Fate::Rescued { .. }).then(|| ErasureCause::Rescued { stream: name.clone() })

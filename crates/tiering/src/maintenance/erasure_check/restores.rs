@@ -15,12 +15,12 @@ pub(super) struct RestoreCheck<'a> {
     pub inventory: &'a Inventory,
     pub floor: &'a Floor,
     pub before: HybridTime,
-    /// Those of every shard, because a restore to a new name may copy from another one.
+    /// The deletions of every shard, because a restore to a new name may copy from another shard.
     pub deletions: &'a BTreeMap<ShardId, Deletions>,
 }
 
 impl RestoreCheck<'_> {
-    /// The branch's history must include the checked time.
+    /// Finds the branch's stream restores that may have copied deleted records. The branch's history must include the checked time.
     pub(super) async fn causes_in(&self, branch: &BranchName) -> Result<Vec<ErasureCause>> {
         let view = &self.inventory.branches[branch].view;
         let kept = self.floor.kept(view.branch());
