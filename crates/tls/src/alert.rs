@@ -2,7 +2,8 @@
 
 use rustls::AlertDescription as Alert;
 
-/// In TLS 1.3, such an alert arrives after the client has sent its first request, which the server has not read.
+/// Whether an error is the peer's alert that it rejects a certificate. In TLS 1.3, such an alert arrives after the client has sent its
+/// first request, which the server has not read.
 ///
 /// It takes the error's text, because the HTTP/2 library keeps nothing else.
 pub fn is_certificate_alert(reason: &str) -> bool {

@@ -14,7 +14,7 @@ const MAX_LABEL_BYTES: usize = 40;
 /// Text outside a block that shows that the block's markers are malformed.
 const MARKER_FRAGMENTS: [&str; 3] = ["-END ", "BEGIN CERTIFICATE", "END CERTIFICATE"];
 
-/// It doesn't implement `Debug`, because it may hold a private key.
+/// One block of a PEM file. It doesn't implement `Debug`, because it may hold a private key.
 pub(crate) struct Block {
     /// The block's position in the file, starting at 1.
     pub(crate) number: usize,
