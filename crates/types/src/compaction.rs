@@ -50,16 +50,16 @@ pub struct ImageSummary {
     pub source_bytes: u64,
     pub records: u64,
     pub removed_records: u64,
-    /// It also covers the records that this pass and the earlier ones have removed.
+    /// What the keys say about the producers' partitioner. This also covers the records that this pass and the earlier ones have removed.
     pub keys: KeyPlacement,
 }
 
 /// Why the last pass has written no image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setback {
-    /// It would have removed too little. The next pass waits until `time`, or until it can end after this many of the stream's bytes.
+    /// The pass would have removed too little. The next pass waits until `time`, or until it can end after this many of the stream's bytes.
     Postponed { time: HybridTime, appended_bytes: u64 },
-    /// It has failed with this error, and is being retried.
+    /// The pass has failed with this error, and is being retried.
     Stalled(String),
 }
 

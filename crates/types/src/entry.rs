@@ -65,9 +65,11 @@ pub struct BatchHeader {
     pub any_sequence: bool,
     /// The batch belongs to an image. It requires [`FeatureLevel::COMPACTION`].
     pub is_image: bool,
-    /// It requires [`FeatureLevel::TRANSACTIONS`]. Such a batch has no offset condition or fencing token.
+    /// The batch's role in a transaction, which requires [`FeatureLevel::TRANSACTIONS`]. Such a batch has no offset condition or fencing
+    /// token.
     pub transaction: Option<Box<BatchRole>>,
-    /// It requires [`FeatureLevel::MIRRORING`]. Such a batch has an offset condition, and may be sparse.
+    /// The stamp of a batch that a mirror has copied, which requires [`FeatureLevel::MIRRORING`]. Such a batch has an offset condition, and
+    /// may be sparse.
     pub mirror: Option<Box<MirrorStamp>>,
 }
 

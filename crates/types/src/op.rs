@@ -168,7 +168,7 @@ pub enum ControlOp {
     /// Each step succeeds or fails separately.
     Transactions {
         steps: Vec<Step>,
-        /// It only ends transactions that a cluster restore has left open, so it is not a user entry (ADR 15).
+        /// Whether the steps only end transactions that a cluster restore has left open. Such an entry is not a user entry (ADR 15).
         is_cleanup: bool,
     },
     Mirror(Box<MirrorOp>),

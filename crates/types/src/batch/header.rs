@@ -206,7 +206,7 @@ pub(super) fn attributes_of(batch: &[u8]) -> Option<u16> {
     batch.get(ATTRIBUTES..)?.first_chunk().copied().map(u16::from_be_bytes)
 }
 
-/// Also writes the checksum.
+/// Writes a batch's attributes, and updates its checksum.
 pub(super) fn set_attributes(batch: &mut [u8], bits: u16) {
     patch(batch, ATTRIBUTES, &bits.to_be_bytes());
     let checksum = crc_fast::crc32_iscsi(batch.get(ATTRIBUTES..).unwrap_or_default());
@@ -240,7 +240,8 @@ fn parse_attributes(bits: u16) -> Result<(Codec, TimestampType), Error> {
     Ok((codec, if bits & ARRIVAL_BIT == 0 { TimestampType::Create } else { TimestampType::Arrival }))
 }
 
-/// Without a producer id, epoch and sequence are ignored. They are meaningless then, and clients fill them differently.
+/// Parses a batch's producer fields. Without a producer id, epoch and sequence are ignored. They are meaningless then, and clients fill
+/// them differently.
 fn parse_producer(id: i64, epoch: i16, sequence: i32) -> Result<Option<Producer>, Error> {
     if id == NO_PRODUCER {
         return Ok(None);

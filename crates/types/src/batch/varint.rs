@@ -14,7 +14,7 @@ pub(super) fn read_i64(input: &mut &[u8]) -> Option<i64> {
     Some((zigzag >> 1).cast_signed() ^ (zigzag & 1).cast_signed().wrapping_neg())
 }
 
-/// Most varints in a batch are one byte.
+/// Reads an unsigned varint, with a fast path for one byte, which is the size of most varints in a batch.
 #[inline]
 fn read(input: &mut &[u8]) -> Option<u64> {
     match input.split_first()? {

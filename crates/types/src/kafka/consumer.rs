@@ -36,7 +36,8 @@ pub struct ConsumerMember {
     pub subscription: Subscription,
     /// Each partition with the member epoch in which it was assigned.
     pub assigned: BTreeMap<PartitionId, i32>,
-    /// The same for the partitions that it must give up. No other member gets them until it has.
+    /// The partitions that the member must give up, each with the member epoch in which it was assigned. No other member gets them until it
+    /// has given them up.
     pub revoking: BTreeMap<PartitionId, i32>,
 }
 

@@ -28,7 +28,8 @@ pub enum Field {
     Until(i16, &'static Field),
 }
 
-/// Each method returns `None` if the bytes are truncated or have too many items.
+/// Walks through a Kafka message to check it against its layout. Each method returns `None` if the bytes are truncated or have too many
+/// items.
 #[derive(Debug)]
 pub struct Walker<'a> {
     pub rest: &'a [u8],

@@ -44,7 +44,7 @@ pub struct MirrorStamp {
 pub struct CopiedBatches {
     pub stream: StreamName,
     pub id: StreamId,
-    /// They start at the partition's tail. Offsets that no record of `batches` has become gaps.
+    /// The copied offsets, which start at the partition's tail. Offsets that no record of `batches` has become gaps.
     pub offsets: Range<Offset>,
     /// The committed batches in order, as Kafka has served them.
     pub batches: Vec<Bytes>,
@@ -72,7 +72,7 @@ pub struct PartitionCopy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicCopy {
     pub topic: Topic,
-    /// It lacks the partitions that are still being created.
+    /// The topic's partitions by index, except those that are still being created.
     pub partitions: BTreeMap<u32, PartitionCopy>,
 }
 

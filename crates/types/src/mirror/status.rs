@@ -188,7 +188,8 @@ impl MirrorStatus {
             < Duration::from_millis(self.registration.interval_ms.into()) * HEARTBEATS_PER_LEASE
     }
 
-    /// A restored cluster must not copy the accident again. `history_start` is the time to which it was last restored or repaired.
+    /// Whether the mirror waits to be resumed, because a restored cluster must not copy the accident again. `history_start` is the time to
+    /// which the cluster was last restored or repaired.
     pub fn is_paused(&self, history_start: HybridTime) -> bool {
         self.resumed <= history_start && !self.has_ended
     }

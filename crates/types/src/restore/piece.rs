@@ -10,7 +10,7 @@ use crate::{DecodeError, HybridTime, Index, Offset, Reader, StreamId, Writer};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Piece {
-    /// It is zero for a gap. No stream has that id.
+    /// The stream that has the piece's batches, or zero for a gap. No stream has that id.
     pub stream: StreamId,
     pub start: Offset,
     pub end: Offset,

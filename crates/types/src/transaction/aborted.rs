@@ -113,7 +113,7 @@ impl Aborted {
             .collect()
     }
 
-    /// No batch is hidden from this offset on.
+    /// The offset from which no batch is hidden.
     pub fn end(&self) -> Offset {
         let ends = self.recent.0.iter().map(|range| range.end);
         ends.chain(self.pages.last().map(|[at, ..]| at.next())).max().unwrap_or_default()

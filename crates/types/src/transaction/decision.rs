@@ -88,7 +88,7 @@ pub struct Decision {
     pub positions: BTreeMap<ShardId, Index>,
     /// The shards in which the transaction was open.
     pub shards: BTreeSet<ShardId>,
-    /// It has written to a stream whose acknowledgement level is `archived`.
+    /// Whether the transaction has written to a stream whose acknowledgement level is `archived`.
     pub needs_archive: bool,
 }
 

@@ -12,18 +12,18 @@ pub type GroupOffsets = BTreeMap<(CursorName, StreamName), Option<CommittedOffse
 /// Everything that is rolled back together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rollback {
-    /// It includes the root's own topic.
+    /// The topics and groups that are rolled back, including the root's own topic.
     pub footprint: Footprint,
-    /// It is empty once the job has ended.
+    /// The offsets that the rollback gives the groups. The map is empty once the job has ended.
     pub offsets: GroupOffsets,
 }
 
 /// How the job of a topic's partition 0 relates to transactions that have committed since the restored time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RollbackRole {
-    /// It decides for all topics, and finishes last.
+    /// The job decides for all topics, and finishes last.
     Root(Box<Rollback>),
-    /// It follows the decision of this job.
+    /// The job follows the decision of the root job that is named here.
     Member { root: StreamName, job: StreamId },
     /// The user accepts that it takes back only a part of each transaction.
     Split,
