@@ -13,7 +13,8 @@ use crate::writer::{Progress, Writer};
 
 /// How long the writer thread waits for more records before it publishes its sync position.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The same, once there was nothing to publish. Only records that nobody waits for can arrive without waking the thread.
+/// How long the writer thread waits for more records once there was nothing to publish. Only records that nobody waits for can arrive
+/// without waking the thread.
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a larger frame, waking a thread is cheap compared with the write. The writer then neither spins nor does other work.
 const SMALL_FRAME_BYTES: u64 = 32 << 10;

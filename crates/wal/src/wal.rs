@@ -247,7 +247,7 @@ impl Wal {
         self.enqueue(records, &mut None).map_err(|(error, _)| error)
     }
 
-    /// Records without a `completion` don't trigger a frame.
+    /// Queues records for the writer. Records without a `completion` don't trigger a frame.
     fn enqueue(
         &self,
         records: Vec<Record>,

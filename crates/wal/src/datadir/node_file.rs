@@ -20,7 +20,7 @@ const PINNED_VERSION: u32 = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeFile {
-    /// Its `format_version` is [`FORMAT_VERSION`] or [`MEMBER_VERSION`], even if the file has version 3.
+    /// The node's description. Its `format_version` is [`FORMAT_VERSION`] or [`MEMBER_VERSION`], even if the file has version 3.
     pub description: NodeDescription,
     /// Releases that don't support this level reject the directory.
     pub pin: FeatureLevel,
