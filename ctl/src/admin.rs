@@ -26,7 +26,7 @@ pub const HEALTH_PATH: &str = "/health";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Read,
-    /// It changes nothing that the user relies on, so its outcome is never reported as unknown.
+    /// A check of the archive. It changes nothing that the user relies on, so its outcome is never reported as unknown.
     ArchiveCheck,
     Profile,
     ArchiveChange,

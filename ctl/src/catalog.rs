@@ -136,7 +136,7 @@ pub async fn try_describe(client: &Client, stream: &StreamName, to: &Connection)
     tokio::time::timeout(describe_timeout(to), topic::describe(client, stream, None)).await.ok()?.ok()
 }
 
-/// The same for its compaction status, which is empty after any error.
+/// Describes a topic's compaction for the message of a change. Returns an empty list after any error.
 pub async fn try_describe_compaction(
     client: &Client,
     stream: &StreamName,

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use crate::error::CommandError;
 
-/// `action` is a noun, such as `restore`.
+/// Asks `question` on the terminal, and fails unless the user confirms. `action` is a noun, such as `restore`.
 pub fn confirm(action: &str, question: &str) -> Result<(), CommandError> {
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::usage(

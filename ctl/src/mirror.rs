@@ -51,7 +51,7 @@ pub async fn run(command: &MirrorCommand, to: &Connection) -> Result {
     }
 }
 
-/// The argument is a name, or a configuration file that has one.
+/// The mirror's name from an argument, which is either that name or a configuration file that has it.
 fn name_of(argument: &str) -> Result<MirrorName> {
     match MirrorName::parse(argument) {
         Ok(name) if !argument.ends_with(".toml") => Ok(name),

@@ -17,7 +17,8 @@ use crate::output::{self, items, text};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A drain fails if no shard has left the node for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same if it needs an operator. An election, or a lagging node behind a load balancer, can look like that for a moment.
+/// A drain fails if it has needed an operator for this long. An election, or a lagging node behind a load balancer, can look like that for
+/// a moment.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LISTED_MOVES: usize = 20;
 

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Progress {
-    /// It is hidden if standard error is not a terminal.
+    /// The progress bar, which is hidden if standard error is not a terminal.
     bar: ProgressBar,
     verb: &'static str,
     unit: &'static str,

@@ -326,7 +326,7 @@ fn write_line<'a>(
     out.write_all(b"\n")
 }
 
-/// In a pipe, only control characters and invalid UTF-8 are escaped, so that a JSON value stays valid.
+/// Writes one field of a record. In a pipe, only control characters and invalid UTF-8 are escaped, so that a JSON value stays valid.
 fn write_field(out: &mut impl io::Write, bytes: Option<&[u8]>, is_terminal: bool) -> io::Result<()> {
     match bytes {
         Some(bytes) if !is_terminal => bytes.utf8_chunks().try_for_each(|chunk| {

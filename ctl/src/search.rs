@@ -31,7 +31,7 @@ pub async fn page(
 struct Search<'a> {
     args: &'a SearchArgs,
     to: &'a Connection,
-    /// Its `page` continues after the printed records.
+    /// The options of the next request, whose `page` continues after the printed records.
     options: SearchOptions,
     first: Option<FoundRecord>,
     is_trimmed: bool,

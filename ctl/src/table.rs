@@ -39,7 +39,7 @@ pub async fn run(command: &TableCommand, to: &Connection) -> Result<(), CommandE
     }
 }
 
-/// Also returns whether the follower should only catch up.
+/// Opens the follower of a table file. Also returns whether it should only catch up.
 async fn open_follower(file: TableFile<'_>, args: &FollowArgs) -> Result<(Follower, bool), CommandError> {
     let schema = args.schema.as_deref().map(read_schema).transpose()?;
     let as_of = args.as_of.as_deref().map(read::parse_as_of).transpose()?;

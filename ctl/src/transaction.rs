@@ -45,7 +45,7 @@ pub async fn warn_of_held_records(client: &Client, stream: &StreamName) {
 /// The records of a topic that open transactions hold back.
 pub struct HeldRecords {
     pub count: u64,
-    /// None of them has an earlier log time. It is zero if that time is unknown.
+    /// A lower bound for the log times of these records, or zero if none is known.
     pub since: HybridTime,
 }
 
@@ -75,7 +75,7 @@ async fn count_in_listing(client: &Client, topic: &StreamName) -> Option<u64> {
     page.items.iter().map(held).max()
 }
 
-/// The oldest one is first.
+/// Lists the open transactions, the oldest first.
 async fn fetch(client: &Client, to: &Connection) -> Result<Vec<TransactionInfo>, CommandError> {
     let pages =
         all_pages(async |page: Option<String>| client.list_transactions(PAGE_SIZE, page.as_deref()).await);

@@ -127,7 +127,8 @@ async fn trim_topic(
     report(args, &plan, gaps, results.iter().filter_map(|(time, _)| *time).min(), &missed, to)
 }
 
-/// `time` is that of the first trim, and `missed` has the number of unread records for each cursor.
+/// Prints the result of a trim or of its dry run. `time` is that of the first trim, and `missed` has the number of unread records for each
+/// cursor.
 fn report(
     args: &TrimArgs,
     plan: &[(u32, Range<Offset>)],

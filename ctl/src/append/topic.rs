@@ -81,7 +81,8 @@ fn take_size_limit(definition: &mut TopicDefinition) -> Option<String> {
     })
 }
 
-/// The policy `compact` would switch compaction on, although the exported topic kept every record.
+/// Creates a topic without switching compaction on by accident. The policy `compact` alone would do that, although the exported topic kept
+/// every record.
 async fn create_without_opting_in(
     client: &Client,
     name: &StreamName,

@@ -16,7 +16,8 @@ pub struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    /// A key never comes from a source with a lower precedence than its certificate's.
+    /// Selects the client certificate and its key from the flags, the environment and the context, in that order. A key never comes from a
+    /// source with a lower precedence than its certificate's.
     pub(super) fn select(cli: &Cli, context: Option<&Context>, environment: Environment<'_>) -> Self {
         let variable = |name| if cli.context.is_some() { None } else { environment(name).map(PathBuf::from) };
         Self { cert: cli.cert.clone(), key: cli.cert_key.clone() }

@@ -16,7 +16,7 @@ use crate::error::CommandError;
 use crate::restore::DRY_RUN_NOTICE;
 use crate::{connect, output};
 
-/// For a command that has several steps, each of which can be repeated.
+/// Converts the error of a command that has several steps, each of which can be repeated.
 fn unfinished(error: duramen_mirror::Error) -> CommandError {
     match CommandError::from(error) {
         error if error.is_access_denied() => error,

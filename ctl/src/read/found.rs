@@ -11,7 +11,7 @@ use crate::cli::ReadFormat;
 use crate::error::CommandError;
 use crate::output::visible;
 
-/// With `is_placed`, each record also has its log time and its partition.
+/// Prints the records in the given format. With `is_placed`, each record also has its log time and its partition.
 pub fn print_found(records: &[FoundRecord], format: ReadFormat, is_placed: bool) -> Result<(), CommandError> {
     let is_terminal = io::stdout().is_terminal();
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
@@ -71,7 +71,7 @@ fn failure(decoded: &Decoded) -> Option<String> {
     })
 }
 
-/// JSON has line breaks only between its tokens.
+/// Replaces the line breaks in JSON with spaces. That is safe, because JSON has line breaks only between its tokens.
 fn on_one_line(json: &str) -> String {
     json.replace(['\r', '\n'], " ")
 }

@@ -24,7 +24,8 @@ impl Counts {
         counts
     }
 
-    /// A status doesn't have the gaps, so this asks for those of each stream. After a failure, a count is only an upper bound.
+    /// Looks up how many offsets of each restore are in the gaps of reverts. A status doesn't have the gaps, so this asks for those of each
+    /// stream. After a failure, a count is only an upper bound.
     pub async fn look_up<'a>(
         client: &Client,
         restores: impl IntoIterator<Item = &'a StreamRestore>,

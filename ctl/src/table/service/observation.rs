@@ -92,7 +92,7 @@ impl Observation {
             .map(|(lag, _)| lag)
     }
 
-    /// The time since the table was last current is an upper bound, which needs no cluster.
+    /// The table's lag as a duration, if it is known. The time since the table was last current is an upper bound, which needs no cluster.
     fn lag_time(&self) -> Option<Duration> {
         let bound = self
             .status
@@ -117,7 +117,7 @@ impl Observation {
         })
     }
 
-    /// Each call has a new recorder, so a value that has become unknown disappears.
+    /// Renders the table's metrics in the Prometheus format. Each call has a new recorder, so a value that has become unknown disappears.
     pub(super) fn metrics(&self) -> String {
         let recorder = PrometheusBuilder::new().add_global_label("table", &self.name).build_recorder();
         metrics::with_local_recorder(&recorder, || self.record_metrics());
