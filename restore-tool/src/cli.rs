@@ -32,7 +32,7 @@ const EXIT_CORRUPT: u8 = 3;
 const EXIT_NOT_COVERED: u8 = 4;
 /// A branch, stream, restore point, hold or archive that was named does not exist.
 const EXIT_NOT_FOUND: u8 = 5;
-/// The same command may succeed later: the store or the KMS is unreachable or throttling.
+/// The store or the KMS is unreachable or throttling, so the same command may succeed later.
 const EXIT_TRY_AGAIN: u8 = 6;
 
 /// The result of a command that ran to completion.
