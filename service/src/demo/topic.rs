@@ -56,7 +56,7 @@ impl<'a> Orders<'a> {
         Ok(())
     }
 
-    /// The demo has no Kafka client, so it moves the group's offsets itself.
+    /// Moves the group's offsets to the end of the topic, because the demo has no Kafka client that could consume it.
     async fn consume(&self, group: &str) -> anyhow::Result<()> {
         let mut options = ResetOptions::default();
         options.topics.push(self.topic.clone());
