@@ -37,6 +37,11 @@ pub fn run() -> Result<()> {
     let without = support::setting::<usize>(RULE_VARIABLE).map(|number| RULES[number]);
     without.iter().for_each(|(rule, _)| duramen_failpoint::set(&format!("rule.{rule}")));
     if let Some(seed) = support::setting(SEED_VARIABLE).or(without.map(|(_, seed)| seed)) {
+        // The first failpoint creates a hash map. On the seeded thread, that would change the history, unless a rule was removed before.
+        duramen_failpoint::set("compaction.small");
+        if seed.is_multiple_of(4) {
+            duramen_failpoint::set("merge.small");
+        }
         return support::seeded(seed, || play(seed)).with_context(|| format!("seed {seed}"));
     }
     seeds::play(SEED_VARIABLE, support::sample("DURAMEN_REFERENCE_SEEDS", 2, 16))?;
@@ -44,10 +49,6 @@ pub fn run() -> Result<()> {
 }
 
 fn play(seed: u64) -> Result<()> {
-    duramen_failpoint::set("compaction.small");
-    if seed.is_multiple_of(4) {
-        duramen_failpoint::set("merge.small");
-    }
     let world = World::new(seed);
     let mut deployment = Deployment::new(&world, seed);
     deployment.config.cluster.shards = Some(1);
