@@ -121,12 +121,9 @@ checker *arguments:
     cargo build --release --locked --workspace --bins
     tests/checker/run "${CARGO_TARGET_DIR:-target}/release" {{ arguments }}
 
-# Show that the checker finds each of its planted bugs (needs root)
-planted-bugs:
-    cargo build --release --locked --workspace --bins --features duramen-failpoint/enabled --target-dir target/planted
-    for bug in $(python3 -B -c 'import runpy; print(*runpy.run_path("tests/checker/planted.py")["PLANTED_BUGS"])'); do \
-        tests/checker/run target/planted/release --plant "$bug" || exit; \
-    done
+# Show that the tests and the checker find each planted bug (needs root), or some: `just planted-bugs --no-checker fsync`
+planted-bugs *arguments:
+    tests/planted-bugs/check {{ arguments }}
 
 # Run the recovery tests and the simulations with encrypted archives: `just encrypted`, or `just encrypted 100` for fewer seeds
 encrypted seeds="1000":

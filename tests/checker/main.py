@@ -36,11 +36,12 @@ def parse_arguments():
     parser.add_argument("--minutes", type=float, help="run sequences for this long (default: run one)")
     parser.add_argument("--steps", nargs="+", choices=STEPS, metavar="STEP", help=f"run these steps in order: {', '.join(STEPS)}")
     parser.add_argument("--soak", type=float, metavar="MINUTES", help="instead, check that the use of resources levels off under load")
-    parser.add_argument("--plant", choices=PLANTED_BUGS, help="show that the checker finds this bug; the binaries must have failpoints")
+    parser.add_argument("--plant", choices=PLANTED_BUGS, help="expect to find this bug, which tests/planted-bugs/check has planted")
     parser.add_argument("--hold", type=float, default=0, metavar="MINUTES", help="keep a failed cluster running for this long")
     options = parser.parse_args()
     if options.plant:
-        ENVIRONMENT["FAILPOINTS"] = f"{options.plant}=return"
+        if options.plant.startswith("rule."):
+            ENVIRONMENT["FAILPOINTS"] = f"{options.plant}=return"
         options.steps = options.steps or list(itertools.islice(itertools.cycle(PLANTED_BUGS[options.plant]), options.length))
     return options
 

@@ -155,11 +155,8 @@ impl<'a> ArchiveCopy<'a> {
             self.transfer.run(&Selection::new(&ends, Stage::Finished), &mut report).await?;
         } else {
             loop {
-                let mut before = self.source.last(paths::FLOORS).await?;
+                let before = self.source.last(paths::FLOORS).await?;
                 self.transfer.run(&Selection::new(&ends, Stage::Fenced), &mut report).await?;
-                if !duramen_failpoint::applies("rule.whole_pass") {
-                    before = self.destination.last(paths::FLOORS).await?;
-                }
                 // A run that began before the fence may have committed meanwhile. The pass may then have missed the horizon or its objects.
                 if self.source.last(paths::FLOORS).await? == before {
                     break;

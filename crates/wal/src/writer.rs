@@ -185,7 +185,7 @@ impl Writer {
         }
         let start = shared.clock.monotonic();
         shared.counters.sync_started.store(nanos(start).saturating_add(1), Ordering::Relaxed);
-        let synced = if duramen_failpoint::applies("rule.fsync") { open.file.sync_data() } else { Ok(()) };
+        let synced = open.file.sync_data();
         let now = shared.clock.monotonic();
         shared.counters.sync_started.store(0, Ordering::Relaxed);
         // After a failed fsync the state on disk is unknown, and a retry could falsely succeed. So the callers stop the WAL.

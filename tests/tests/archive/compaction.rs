@@ -28,10 +28,10 @@ fn ctl(node: &NodeProcess, line: &str) -> Result<String> {
     Tool::ctl(node)?.line(line).succeed()
 }
 
-fn wait_for_archived_image(node: &NodeProcess, expected: &str) -> Result<()> {
+fn wait_for_archived_image(node: &NodeProcess, is_expected: impl Fn(&str) -> bool) -> Result<()> {
     Deadline::after_secs(60).wait(|| {
         let values = ctl(node, "read keyed --compacted --format value")?.replace('\n', "");
-        ensure!(values == expected, "{values}");
+        ensure!(is_expected(&values), "{values}");
         Ok(())
     })?;
     ctl(node, "archive flush").map(drop)
@@ -42,7 +42,7 @@ fn pass_that_is_killed_before_its_last_step_is_repeated() -> Result<()> {
     let directory = tempfile::tempdir()?;
     start(&directory, "compaction.written=return")?.process().wait(Deadline::after_secs(60))?;
     let node = settings(&directory, "").start()?;
-    wait_for_archived_image(&node, "0245")?;
+    wait_for_archived_image(&node, |values| values == "0245")?;
 
     let Some(python) = python()? else { return Ok(()) };
     let arguments = [workspace().join("tests/format/read_archive.py"), directory.path().join("archive")];
@@ -57,15 +57,16 @@ fn pass_that_is_killed_before_its_last_step_is_repeated() -> Result<()> {
     Ok(())
 }
 
+/// With `tests/planted-bugs/first_record.patch`, the image lacks offset 0. The drill must be what notices that, so the wait accepts it.
 #[test]
-fn drill_fails_if_an_image_lacks_a_key() -> Result<()> {
+fn drill_finds_every_key_in_an_image() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let node = start(&directory, "compaction.keeps_first_record=return")?;
-    wait_for_archived_image(&node, "245")?;
+    let node = start(&directory, "")?;
+    wait_for_archived_image(&node, |values| matches!(values, "0245" | "245"))?;
     Tool::restore(&directory.path().join("archive").to_string_lossy())?
         .line("drill --latest --keep-free 0 --scratch")
         .args([directory.path()])
-        .fail(3, &["keyed that compaction has kept"])
+        .succeed()
         .map(drop)
 }
 
@@ -74,7 +75,7 @@ fn client_of_0_3_0_reads_the_originals_and_fails_at_a_gap() -> Result<()> {
     let Some(released) = programs_of_0_3_0()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let node = start(&directory, "")?;
-    wait_for_archived_image(&node, "0245")?;
+    wait_for_archived_image(&node, |values| values == "0245")?;
     ctl(&node, "restore-point create compacted")?;
     ctl(&node, "stream restore keyed --as copy --restore-point compacted")?;
     let read = |arguments| {

@@ -100,9 +100,7 @@ impl PendingAppend {
                 }
             };
             let Committed { appended, index, acknowledgement } = commit.instrument(traced!("commit")).await?;
-            if acknowledgement == Acknowledgement::Archived
-                && duramen_failpoint::applies("rule.wait_for_archive")
-            {
+            if acknowledgement == Acknowledgement::Archived {
                 committed = Some(appended.first..appended.next);
                 let own = appends.cluster.wait_for_archive_of(shard, index.next());
                 join(own, Box::pin(appends.prerequisites.wait_until_archived(&stream)))

@@ -65,17 +65,11 @@ pub(super) struct KeyMap {
 
 impl KeyMap {
     pub(super) fn new(seed: [u8; 16], max_keys: usize, spill: Spill) -> Self {
-        let mut removed = Removed::default();
-        // Tests break the compactor here, to show that drills notice.
-        if !duramen_failpoint::applies("compaction.keeps_first_record") {
-            removed.insert(Latest::new(0, 0));
-        }
-
         Self {
             hash_key: blake3::hash(&seed).into(),
             latest: HashMap::new(),
             max_keys,
-            removed,
+            removed: Removed::default(),
             spill,
             next_bucket: 0,
         }

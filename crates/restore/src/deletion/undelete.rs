@@ -41,9 +41,7 @@ pub async fn undelete_branch(store: &Store, branch: &BranchName, dry_run: bool) 
     }
     let guard = HoldGuard::place(store, branch, "the branch is being undeleted").await?;
     let undeleted = Box::pin(async {
-        if duramen_failpoint::applies("rule.overtake") {
-            overtake_merging(store).await?;
-        }
+        overtake_merging(store).await?;
         let view = BranchView::open(store, branch).await?;
         check(&view, &marker).await?;
         marker.remove(store).await?;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_archive::{Floor, History, HistoryError, Kept, Needs, ShardView, ViewRow};
-use duramen_failpoint::applies;
 use duramen_types::{BranchName, Index, ShardId};
 
 use super::inventory::Inventory;
@@ -112,13 +111,7 @@ async fn verified_needs(
         let reason = format!("replaying from {} gives a different state", older.key());
         return Err(HistoryError::Inconsistent { object: newer.key().to_string(), reason });
     }
-    let mut needs = if !applies("rule.later_references") {
-        history.needs(rows, cut).await?
-    } else if !applies("rule.running_references") {
-        history.needs_from(rows, cut).await?
-    } else {
-        history.needs_of_root(rows, cut).await?
-    };
+    let mut needs = history.needs_of_root(rows, cut).await?;
     needs.replayed = needs.replayed.min(older.row.index);
     needs.doubt.take().map_or(Ok(needs), Err)
 }

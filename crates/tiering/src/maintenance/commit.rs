@@ -82,12 +82,6 @@ impl<'a> Commits<'a> {
         }
 
         let mut next = self.last.successor(self.store).await?;
-        if !applies("rule.commit_holds") {
-            next.holds.clone_from(&self.last.holds);
-        }
-        if !applies("rule.next_number") {
-            next.number = Floor::newest(self.store).await?.map_or(1, |newest| newest.number + 1);
-        }
         // The sweep goes by the holds that the commit records.
         self.last.holds.clone_from(&next.holds);
         self.pending.swept = self.pending.swept.max(self.sweep_number());

@@ -20,18 +20,9 @@ use crate::{rules, runner, support};
 const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
 const SCENARIOS: u64 = 18;
-/// Each safety rule of docs/internals/merging.md, and a seed that fails without it.
-const RULES: [(&str, u64); 9] = [
-    ("later_uploads", 0),
-    ("writer_check", 1),
-    ("reader_check", 2),
-    ("next_number", 3),
-    ("commit_holds", 4),
-    ("sweep_holds", 4),
-    ("list_after", 5),
-    ("overtake", 6),
-    ("whole_pass", 7),
-];
+/// The safety rules of docs/internals/merging.md that have a switch, each with a seed that fails without it. `tests/planted-bugs` has the others.
+const RULES: [(&str, u64); 5] =
+    [("later_uploads", 0), ("writer_check", 1), ("reader_check", 2), ("sweep_holds", 4), ("list_after", 5)];
 
 pub fn run() -> Result<()> {
     if let Some(days) = support::setting("DURAMEN_MERGING_DAYS") {

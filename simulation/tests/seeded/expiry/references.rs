@@ -25,9 +25,8 @@ use crate::{rules, seeds, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_REFERENCE_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_REFERENCE_WITHOUT";
-/// Safety rules of docs/internals/expiry.md, each with a seed that fails without it.
-const RULES: [(&str, u64); 4] =
-    [("later_references", 3), ("running_references", 13), ("thin_references", 10), ("confirm_horizon", 13)];
+/// The safety rules of docs/internals/expiry.md that have a switch, each with a seed that fails without it. `tests/planted-bugs` has the others.
+const RULES: [(&str, u64); 2] = [("thin_references", 10), ("confirm_horizon", 13)];
 /// The horizon must be able to stay between a deletion and its undelete for longer than the delay of a DELETE.
 const WINDOW: Duration = DAY.saturating_mul(10);
 /// Each round takes two days.
