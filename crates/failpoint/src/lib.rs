@@ -4,6 +4,11 @@
 //! configures the points in the syntax of the `fail` crate, and the `return` action kills the process. For example,
 //! `upload.created=2*off->return` kills it after the third successful PUT of a segment.
 
+mod rule;
+
+#[doc(hidden)]
+pub use rule::Rule;
+
 /// Declares the failpoints, each with its description and its name in `FAILPOINTS`.
 macro_rules! points {
     ($($(#[$doc:meta])+ $point:ident = $name:literal,)*) => {
@@ -143,6 +148,14 @@ pub const fn applies(_rule: &str) -> bool {
     true
 }
 
+#[cfg(not(feature = "enabled"))]
+#[inline(always)]
+const fn is_set(_name: &str) -> bool {
+    false
+}
+
+#[cfg(feature = "enabled")]
+use enabled::is_set;
 #[cfg(feature = "enabled")]
 pub use enabled::{
     applies, reached, reached_named, set, wants_remote_shards, wants_small_images, wants_small_merges,
@@ -176,7 +189,7 @@ mod enabled {
         is_set("checkpoint.small")
     }
 
-    /// Whether a safety rule applies. The simulation and the checker remove each one in turn, to show that a seed then fails.
+    /// Whether the safety rule with this name in `FAILPOINTS` applies.
     pub fn applies(rule: &str) -> bool {
         !is_set(rule)
     }
@@ -208,7 +221,7 @@ mod enabled {
         }
     }
 
-    fn is_set(name: &str) -> bool {
+    pub(crate) fn is_set(name: &str) -> bool {
         static CONFIGURED: Once = Once::new();
         // Leak the scenario: dropping it would clear every failpoint.
         CONFIGURED.call_once(|| std::mem::forget(fail::FailScenario::setup()));

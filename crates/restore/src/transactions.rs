@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_archive::{BranchView, EntryRow};
+use duramen_failpoint::Rule;
 use duramen_text::when;
 use duramen_types::compaction::CompactionOp;
 use duramen_types::transaction::{BatchRole, Cause, Marker, Step, TransactionKey};
@@ -38,7 +39,7 @@ impl Cutoff {
     pub(crate) fn of<'a>(view: &'a BranchView, plan: &'a Plan) -> BoxFuture<'a, Result<Option<Self>>> {
         Box::pin(async move {
             if !matches!(plan.target, Target::LatestPerShard | Target::Position(_))
-                || !duramen_failpoint::applies("rule.cut_off_commits")
+                || !Rule::CutOffCommits.applies()
                 || !has_transactions(view, plan).await?
             {
                 return Ok(None);

@@ -18,6 +18,7 @@ use std::time::Duration;
 use duramen_archive::{
     Branch, Expired, Floor, HistoryError, Identity, ManifestLog, ObjectKey, Store, check_not_moved, paths,
 };
+use duramen_failpoint::Rule;
 use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::TryStreamExt as _;
 
@@ -181,7 +182,7 @@ pub(crate) async fn run(
         }
         floor.write(store).await?;
         if (merges || last.is_some())
-            && duramen_failpoint::applies("rule.list_after")
+            && Rule::ListAfter.applies()
             && (inventory.has_grown(store).await?
                 || (floor.has_window() && Box::pin(inventory.has_new_references(store)).await?))
         {

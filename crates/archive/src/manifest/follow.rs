@@ -6,6 +6,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use duramen_failpoint::Rule;
 use duramen_types::{BranchName, DecodeError, Index, ManifestNumber, ShardId};
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
@@ -125,9 +126,7 @@ impl ManifestLog {
 
     /// Completes a state whose manifests were read from `first` on. If the newest base covers that manifest, everything is read again.
     async fn settle(&self, first: ManifestNumber, state: Result<LogState>) -> Result<LogState> {
-        if state.as_ref().is_err_and(|error| !error.is_damage())
-            || !duramen_failpoint::applies("rule.reader_check")
-        {
+        if state.as_ref().is_err_and(|error| !error.is_damage()) || !Rule::ReaderCheck.applies() {
             return state;
         }
         match self.newest_base().await? {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_failpoint::Point;
+use duramen_failpoint::{Point, Rule};
 use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ManifestNumber, ShardId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Mutex as AsyncMutex;
@@ -182,7 +182,7 @@ impl ManifestLog {
             Err(error) => return Err(error),
         }
         duramen_failpoint::reached(Point::ManifestCreated);
-        if duramen_failpoint::applies("rule.writer_check") {
+        if Rule::WriterCheck.applies() {
             // A sweep may have freed this number while the writer was paused. No reader would see such a manifest.
             state.base = self.newest_base().await?;
             if state.base.as_ref().is_some_and(|base| number <= base.reference.manifest) {

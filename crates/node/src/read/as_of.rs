@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, More, Result, StreamInfo, StreamPage, StreamRef};
+use duramen_failpoint::Rule;
 use duramen_replication::shard::{Checkpoint, Shard};
 use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
 use duramen_state::{Layout, Selection, Settlement, ShardState, Stream};
@@ -141,7 +142,7 @@ impl AsOf {
             try_join_all(shards.map(|shard| self.unsettled_state(shard, selection.clone(), time))).await?;
         let mut needed = BTreeSet::from_iter(states.iter().flat_map(|state| Settlement::coordinators(state)));
         needed.extend(states.iter().filter(|state| Settlement::may_swap(state)).map(|state| state.shard()));
-        if !needed.is_empty() && duramen_failpoint::applies("rule.settle_past") {
+        if !needed.is_empty() && Rule::SettlePast.applies() {
             let settlement = self.settlement(needed, time).await?;
             for state in states.iter_mut().map(Arc::make_mut) {
                 settlement.end_transactions(state);

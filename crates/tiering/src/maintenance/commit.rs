@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duramen_archive::{Floor, Merging, RunSummary, Store, Usage};
-use duramen_failpoint::{applies, reached_named};
+use duramen_failpoint::{Rule, reached_named};
 use uuid::Uuid;
 
 use super::Result;
@@ -62,12 +62,11 @@ impl<'a> Commits<'a> {
 
     /// The horizon by which to sweep: the week-old one, or that of a hold if it is older. Zero means none.
     pub(super) fn sweep_number(&self) -> u64 {
-        self.last
-            .holds
-            .values()
-            .copied()
-            .filter(|_| applies("rule.sweep_holds"))
-            .fold(self.sweepable, u64::min)
+        let mut number = self.sweepable;
+        if Rule::SweepHolds.applies() {
+            number = self.last.holds.values().copied().fold(number, u64::min);
+        }
+        number
     }
 
     /// The holds whose horizons are older than a week.

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_archive::{Branch, Floor, History, HistoryError, Kept, ShardView, StreamRow};
+use duramen_failpoint::Rule;
 use duramen_state::{NeededOffsets, ShardState};
 use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
 use duramen_types::{BranchName, Index, Offset, ShardId, StreamId};
@@ -48,7 +49,7 @@ impl RootNeeds {
         history.advance(rows, &mut state, cut).await?;
         let mut needs =
             Self { replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index), ..Self::of(&state) };
-        if cut > Index::ZERO && duramen_failpoint::applies("rule.thin_references") {
+        if cut > Index::ZERO && Rule::ThinReferences.applies() {
             let later = history.references_from(rows, cut).await?;
             needs.offsets = needs.offsets.with(&later.finished);
             needs.running = needs.running.with(&later.running);

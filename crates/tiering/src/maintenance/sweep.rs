@@ -9,7 +9,7 @@ use duramen_archive::paths::{self, ShardFolder};
 use duramen_archive::{
     BaseRef, Branch, Expired, Floor, ManifestLog, ObjectKey, Rewritten, Rows, Store, ViewRow,
 };
-use duramen_failpoint::applies;
+use duramen_failpoint::Rule;
 use duramen_types::{HybridTime, Index, ShardId};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -123,7 +123,7 @@ impl<'a> Sweep<'a> {
                 match (Rewritten::at(&key), &key) {
                     // A later horizon may list it, or a run may be about to commit it.
                     (Some(rewritten), _)
-                        if rewritten.horizon > self.by.number && applies("rule.later_uploads") =>
+                        if rewritten.horizon > self.by.number && Rule::LaterUploads.applies() =>
                     {
                         continue;
                     }

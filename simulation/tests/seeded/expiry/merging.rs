@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::{Hold, Rewritten};
+use duramen_failpoint::Rule;
 use duramen_simulation::World;
 use duramen_tiering::maintenance::{Trigger, pause, reset_clock};
 use tokio::time::sleep;
@@ -21,8 +22,13 @@ const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
 const SCENARIOS: u64 = 18;
 /// The safety rules of docs/internals/merging.md that have a switch, each with a seed that fails without it. `tests/planted-bugs` has the others.
-const RULES: [(&str, u64); 5] =
-    [("later_uploads", 0), ("writer_check", 1), ("reader_check", 2), ("sweep_holds", 4), ("list_after", 5)];
+const RULES: [(Rule, u64); 5] = [
+    (Rule::LaterUploads, 0),
+    (Rule::WriterCheck, 1),
+    (Rule::ReaderCheck, 2),
+    (Rule::SweepHolds, 4),
+    (Rule::ListAfter, 5),
+];
 
 pub fn run() -> Result<()> {
     if let Some(days) = support::setting("DURAMEN_MERGING_DAYS") {
@@ -30,7 +36,7 @@ pub fn run() -> Result<()> {
     }
     if let Some(number) = support::setting::<usize>(RULE_VARIABLE) {
         let (rule, seed) = RULES[number];
-        duramen_failpoint::set(&format!("rule.{rule}"));
+        rule.remove();
         return play(support::setting(SEED_VARIABLE).unwrap_or(seed));
     }
     if let Some(seed) = support::setting(SEED_VARIABLE) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::Depth;
+use duramen_failpoint::Rule;
 use duramen_restore_core::{BranchOptions, Target, VerifyOptions};
 use duramen_simulation::World;
 use duramen_tiering::maintenance::Trigger;
@@ -26,7 +27,7 @@ use crate::{rules, seeds, support};
 const SEED_VARIABLE: &str = "DURAMEN_REFERENCE_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_REFERENCE_WITHOUT";
 /// The safety rules of docs/internals/expiry.md that have a switch, each with a seed that fails without it. `tests/planted-bugs` has the others.
-const RULES: [(&str, u64); 2] = [("thin_references", 10), ("confirm_horizon", 13)];
+const RULES: [(Rule, u64); 2] = [(Rule::ThinReferences, 10), (Rule::ConfirmHorizon, 13)];
 /// The horizon must be able to stay between a deletion and its undelete for longer than the delay of a DELETE.
 const WINDOW: Duration = DAY.saturating_mul(10);
 /// Each round takes two days.
@@ -34,7 +35,9 @@ const ROUNDS: u32 = 31;
 
 pub fn run() -> Result<()> {
     let without = support::setting::<usize>(RULE_VARIABLE).map(|number| RULES[number]);
-    without.iter().for_each(|(rule, _)| duramen_failpoint::set(&format!("rule.{rule}")));
+    if let Some((rule, _)) = without {
+        rule.remove();
+    }
     if let Some(seed) = support::setting(SEED_VARIABLE).or(without.map(|(_, seed)| seed)) {
         // The first failpoint creates a hash map. On the seeded thread, that would change the history, unless a rule was removed before.
         duramen_failpoint::set("compaction.small");
