@@ -3,11 +3,17 @@
 //! Without the `enabled` feature, [`reached`] is empty and compiles to nothing. With the feature, the `FAILPOINTS` environment variable
 //! configures the points in the syntax of the `fail` crate, and the `return` action kills the process. For example,
 //! `upload.created=2*off->return` kills it after the third successful PUT of a segment.
+//!
+//! The same variable removes a safety `Rule`, or turns a `Tuning` on. [`applies`] and the `wants_…` functions are their older forms, which
+//! remain for compatibility.
 
 mod rule;
+mod tuning;
 
 #[doc(hidden)]
 pub use rule::Rule;
+#[doc(hidden)]
+pub use tuning::Tuning;
 
 /// Declares the failpoints, each with its description and its name in `FAILPOINTS`.
 macro_rules! points {
@@ -166,7 +172,7 @@ pub use enabled::{
 mod enabled {
     use std::sync::Once;
 
-    use super::Point;
+    use super::{Point, Tuning};
 
     /// Marks that execution has reached `point`. Kills the process if `FAILPOINTS` triggers that point.
     pub fn reached(point: Point) {
@@ -186,7 +192,7 @@ mod enabled {
 
     /// Whether a test has requested very small manifest checkpoints and pages, so that a few manifests fill them.
     pub fn wants_small_pages() -> bool {
-        is_set("checkpoint.small")
+        Tuning::SmallCheckpoints.is_on()
     }
 
     /// Whether the safety rule with this name in `FAILPOINTS` applies.
@@ -196,22 +202,22 @@ mod enabled {
 
     /// Whether a test has requested that only segments of a few kilobytes are merged.
     pub fn wants_small_merges() -> bool {
-        is_set("merge.small")
+        Tuning::SmallMerges.is_on()
     }
 
     /// Whether a test has requested that compaction starts quickly, spills after a few keys, and writes tiny batches.
     pub fn wants_small_images() -> bool {
-        is_set("compaction.small")
+        Tuning::SmallImages.is_on()
     }
 
     /// Whether a test has requested pages of four aborted ranges, and a new producer id after epoch 3.
     pub fn wants_small_transaction_limits() -> bool {
-        is_set("transactions.small")
+        Tuning::SmallTransactionLimits.is_on()
     }
 
     /// Whether a test has requested that a node treats every data shard as one that it lacks.
     pub fn wants_remote_shards() -> bool {
-        is_set("shards.remote")
+        Tuning::RemoteShards.is_on()
     }
 
     /// Sets a failpoint for this process, as `FAILPOINTS` would.

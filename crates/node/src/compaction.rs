@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
+use duramen_failpoint::Tuning;
 use duramen_replication::shard::Shard;
 use duramen_replication::time::{Age, HybridClock};
 use duramen_state::{Selection, ShardState};
@@ -88,8 +89,7 @@ pub(crate) async fn run(
     let mut compactors = Vec::from_iter(local.shards.data_replicas().iter().map(compactor));
     let mut is_in_use = false;
     loop {
-        sleep(if duramen_failpoint::wants_small_images() { CHECK_INTERVAL / 25 } else { CHECK_INTERVAL })
-            .await;
+        sleep(if Tuning::SmallImages.is_on() { CHECK_INTERVAL / 25 } else { CHECK_INTERVAL }).await;
         // The clock needs regular samples, even while this node leads nothing.
         age.now();
         // A pass would make a restored branch that was only inspected look written to (ADR 15).

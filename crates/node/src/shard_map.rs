@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_failpoint::Tuning;
 use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::kafka::GroupId;
@@ -69,7 +70,7 @@ impl ShardMap {
             cluster,
             node,
             decoded: Arc::default(),
-            routes_all: duramen_failpoint::wants_remote_shards(),
+            routes_all: Tuning::RemoteShards.is_on(),
         }
     }
 

@@ -7,6 +7,7 @@ mod site;
 mod steps;
 
 use anyhow::{Context as _, Result};
+use duramen_failpoint::Tuning;
 
 pub use self::readers::decode;
 use crate::{seeds, support};
@@ -19,10 +20,10 @@ pub fn run() -> Result<()> {
     let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
         return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_COMPACTION_SEEDS", 1, 8));
     };
-    duramen_failpoint::set("compaction.small");
+    Tuning::SmallImages.turn_on();
     if seed.is_multiple_of(2) {
-        duramen_failpoint::set("merge.small");
-        duramen_failpoint::set("checkpoint.small");
+        Tuning::SmallMerges.turn_on();
+        Tuning::SmallCheckpoints.turn_on();
     }
     println!(
         "seed {seed}: {}",

@@ -8,6 +8,7 @@ mod steps;
 mod views;
 
 use anyhow::{Context as _, Result};
+use duramen_failpoint::Tuning;
 
 use crate::{seeds, support};
 
@@ -17,7 +18,7 @@ pub fn run() -> Result<()> {
     let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
         return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_TRANSACTION_SEEDS", 2, 20));
     };
-    duramen_failpoint::set("transactions.small");
+    Tuning::SmallTransactionLimits.turn_on();
     println!(
         "seed {seed}: {}",
         support::seeded(seed, || steps::play(seed)).with_context(|| format!("seed {seed}"))?

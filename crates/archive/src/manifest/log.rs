@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_failpoint::{Point, Rule};
+use duramen_failpoint::{Point, Rule, Tuning};
 use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ManifestNumber, ShardId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Mutex as AsyncMutex;
@@ -29,7 +29,7 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> Self {
-        if duramen_failpoint::wants_small_pages() {
+        if Tuning::SmallCheckpoints.is_on() {
             return Self { checkpoint_every: 3, rows_per_page: 2 };
         }
         Self { checkpoint_every: 256, rows_per_page: MAX_ROWS_PER_PAGE }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::Result;
-use duramen_failpoint::{reached_named, wants_small_images};
+use duramen_failpoint::{Tuning, reached_named};
 use duramen_replication::shard::Shard;
 use duramen_types::batch::{Codec, RecordRef};
 use duramen_types::compaction::{CompactionOp, ImageSummary, KeyPlacement, Mark, Setback};
@@ -172,7 +172,7 @@ impl Passes {
         let mut scanner = Scanner {
             keys: KeyMap::new(
                 local.random.bytes16(),
-                if wants_small_images() { 20 } else { MAX_KEYS },
+                if Tuning::SmallImages.is_on() { 20 } else { MAX_KEYS },
                 spill,
             ),
             tombstone_horizon: stream.tombstone_horizon().min(whole_entries_end),
@@ -236,7 +236,7 @@ impl Passes {
             image: ImageBuilder::new(
                 first,
                 plan.codec,
-                if wants_small_images() { 200 } else { stream.batch_bytes },
+                if Tuning::SmallImages.is_on() { 200 } else { stream.batch_bytes },
             ),
             marks: stream
                 .marks_to_keep()

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use duramen_api::{Code, Error, Result, StreamConfigPatch, StreamInfo, StreamRef};
+use duramen_failpoint::Tuning;
 use duramen_types::kafka::settings::RETENTION_BYTES;
 use duramen_types::kafka::{KafkaOp, MAX_PARTITIONS, Topic, TopicConfig, TopicId};
 use duramen_types::{ControlOp, HybridTime, Offset, StreamConfig};
@@ -294,7 +295,7 @@ impl Topics {
 
     /// The change is committed, so a failure here must not fail the request. The shard's leader retries.
     async fn propagate(&self, name: &StreamRef) {
-        if duramen_failpoint::applies("topics.propagate")
+        if !Tuning::DeferredPropagation.is_on()
             && let Err(error) = reconcile(&self.directory, name).await
         {
             tracing::warn!(topic = %name, %error, "failed to update the partitions of a topic; retrying in the background");

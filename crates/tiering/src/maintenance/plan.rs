@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_archive::{
     BaseEnd, Expired, Floor, HistoryError, ManifestLog, Merging, SegmentReader, SegmentRow, Usage, ViewRow,
 };
+use duramen_failpoint::Tuning;
 use duramen_types::{HybridTime, Index, ManifestNumber};
 
 use super::liveness::Liveness;
@@ -254,6 +255,6 @@ impl DeadShares {
 
 /// A shard's first segments never expire, and every restore plan reads them, so they stay small.
 fn is_mergeable(row: &SegmentRow) -> bool {
-    let limit = if duramen_failpoint::wants_small_merges() { 8 << 10 } else { SMALL_SEGMENT_BYTES };
+    let limit = if Tuning::SmallMerges.is_on() { 8 << 10 } else { SMALL_SEGMENT_BYTES };
     row.bytes < limit && !is_first_segment(row)
 }

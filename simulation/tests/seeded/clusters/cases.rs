@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_api as api;
-use duramen_failpoint::wants_remote_shards;
+use duramen_failpoint::Tuning;
 use duramen_node::Node;
 use duramen_replication::shard::{Checkpoint, NotProposed};
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, FileKind, Machine};
@@ -385,7 +385,7 @@ fn disk_full() -> Result<Harness> {
     let read = harness.cluster.ask(0, "a read", |node| async move { observe::now(&node).await.map(drop) })?;
     let lagging = [0, 1, 2].map(|shard| NotProposed::Behind(ShardId::new(shard)).to_string());
     let is_lagging = |error: &anyhow::Error| lagging.iter().any(|reason| error.to_string().contains(reason));
-    let is_served_by_peers = wants_remote_shards() && read.is_ok();
+    let is_served_by_peers = Tuning::RemoteShards.is_on() && read.is_ok();
     ensure!(is_served_by_peers || read.as_ref().is_err_and(is_lagging), "{read:?}");
     disk.set_capacity(u64::MAX);
     harness.cluster.machines[0].store.set(StoreFaults::clear());
@@ -606,7 +606,7 @@ fn tailing_read_isolated() -> Result<Harness> {
             harness.cluster.ask(at, "a read", |node| async move { node.read(request).await })??;
         isolate(&harness.cluster, at);
         // A shard call first waits three seconds for a silent peer.
-        let limit = if wants_remote_shards() { 8 * SECOND } else { 3 * SECOND };
+        let limit = if Tuning::RemoteShards.is_on() { 8 * SECOND } else { 3 * SECOND };
         let end = harness
             .cluster
             .ask(at, "its end", move |_| async move { tokio::time::timeout(limit, read.next()).await })??;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use duramen_api::status::WindowFate;
 use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error};
+use duramen_failpoint::Tuning;
 use duramen_node::Node;
 use duramen_restore_core::{BranchOptions, Target, branch};
 use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants};
@@ -148,10 +149,7 @@ fn only_plain_batches() -> Result<Harness> {
     )?);
     let behind = append(cluster, 0, local("behind a condition"))??;
     // A shard call waits for the previous one, so the condition is already committed.
-    ensure!(
-        behind.provisional == duramen_failpoint::wants_remote_shards() && behind.first.get() == 5,
-        "{behind:?}"
-    );
+    ensure!(behind.provisional == Tuning::RemoteShards.is_on() && behind.first.get() == 5, "{behind:?}");
     ensure!(is_provisional(cluster, local("plain"))?);
     let node = cluster.machines[0].node().context("it runs")?;
     let token = FencingToken::parse("mine")?;

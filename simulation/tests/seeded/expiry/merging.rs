@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::{Hold, Rewritten};
-use duramen_failpoint::Rule;
+use duramen_failpoint::{Rule, Tuning};
 use duramen_simulation::World;
 use duramen_tiering::maintenance::{Trigger, pause, reset_clock};
 use tokio::time::sleep;
@@ -57,10 +57,10 @@ fn play(seed: u64) -> Result<()> {
     let round = seed / SCENARIOS;
     // Only small checkpoints let manifests be swept, and only small merges leave segments that expire as a whole.
     if round % 5 != 4 || matches!(scenario, 1 | 2) {
-        duramen_failpoint::set("checkpoint.small");
+        Tuning::SmallCheckpoints.turn_on();
     }
     if !round.is_multiple_of(3) {
-        duramen_failpoint::set("merge.small");
+        Tuning::SmallMerges.turn_on();
     }
     support::seeded(seed, || {
         let world = World::new(seed);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::Depth;
-use duramen_failpoint::Rule;
+use duramen_failpoint::{Rule, Tuning};
 use duramen_restore_core::{BranchOptions, Target, VerifyOptions};
 use duramen_simulation::World;
 use duramen_tiering::maintenance::Trigger;
@@ -40,9 +40,9 @@ pub fn run() -> Result<()> {
     }
     if let Some(seed) = support::setting(SEED_VARIABLE).or(without.map(|(_, seed)| seed)) {
         // The first failpoint creates a hash map. On the seeded thread, that would change the history, unless a rule was removed before.
-        duramen_failpoint::set("compaction.small");
+        Tuning::SmallImages.turn_on();
         if seed.is_multiple_of(4) {
-            duramen_failpoint::set("merge.small");
+            Tuning::SmallMerges.turn_on();
         }
         return support::seeded(seed, || play(seed)).with_context(|| format!("seed {seed}"));
     }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
+use duramen_failpoint::Tuning;
 use duramen_replication::shard::Shard;
 use duramen_state::{LastDecision, Participant, Verdict};
 use duramen_types::transaction::{
@@ -162,7 +163,7 @@ impl TransactionCoordinator {
             return Err(ErrorCode::InvalidTxnState.into());
         }
 
-        let max_epoch = if duramen_failpoint::wants_small_transaction_limits() { 3 } else { MAX_EPOCH };
+        let max_epoch = if Tuning::SmallTransactionLimits.is_on() { 3 } else { MAX_EPOCH };
         let next = match request.next_producer(&last, max_epoch) {
             Some(next) => next,
             None => self.new_producer().await?,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duramen_api::StreamRef;
+use duramen_failpoint::Tuning;
 use duramen_replication::shard::Shard;
 use duramen_replication::time::Age;
 use duramen_state::{MAX_TRANSACTIONAL_IDS_PER_SHARD, ShardState};
@@ -49,7 +50,7 @@ pub(super) async fn write_pages(directory: &Directory) {
 }
 
 fn next_page(state: &ShardState) -> Option<(StreamRef, AppendItem)> {
-    let full = if duramen_failpoint::wants_small_transaction_limits() { 4 } else { RANGES_PER_PAGE };
+    let full = if Tuning::SmallTransactionLimits.is_on() { 4 } else { RANGES_PER_PAGE };
     let writable =
         state.transactions().aborted.iter().filter(|(id, _)| state.restores().of_live(**id).is_none());
     let total: usize = writable.clone().map(|(_, aborted)| aborted.count_recent()).sum();
