@@ -3,4 +3,5 @@
 mod dependencies;
 mod deploy;
 mod layers;
+mod planted_bugs;
 mod terraform;
