@@ -21,7 +21,8 @@ use crate::{rules, runner, support};
 const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
 const SCENARIOS: u64 = 18;
-/// The safety rules of docs/internals/merging.md that have a switch, each with a seed that fails without it. `tests/planted-bugs` has the others.
+/// The safety rules of docs/internals/merging.md that have a switch, each with a seed that fails without it.
+/// `tests/planted-bugs` removes the others.
 const RULES: [(Rule, u64); 5] = [
     (Rule::LaterUploads, 0),
     (Rule::WriterCheck, 1),

@@ -26,7 +26,8 @@ use crate::{rules, seeds, support};
 
 const SEED_VARIABLE: &str = "DURAMEN_REFERENCE_SEED";
 const RULE_VARIABLE: &str = "DURAMEN_REFERENCE_WITHOUT";
-/// The safety rules of docs/internals/expiry.md that have a switch, each with a seed that fails without it. `tests/planted-bugs` has the others.
+/// The safety rules of docs/internals/expiry.md that have a switch, each with a seed that fails without it.
+/// `tests/planted-bugs` removes the others.
 const RULES: [(Rule, u64); 2] = [(Rule::ThinReferences, 10), (Rule::ConfirmHorizon, 13)];
 /// The horizon must be able to stay between a deletion and its undelete for longer than the delay of a DELETE.
 const WINDOW: Duration = DAY.saturating_mul(10);
