@@ -7,6 +7,7 @@
 //! groups' offsets, and it finishes last. Any leader can repeat any step, and a member whose root is gone cancels itself.
 
 use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef};
+use duramen_failpoint::Rule;
 use duramen_state::Selection;
 use duramen_types::transaction::{Footprint, Rollback, RollbackRole, Step};
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreSpec, StreamId, StreamName};
@@ -147,7 +148,7 @@ impl<'a> RollbackJob<'a> {
 
     /// The earliest time that the archive must still retain for the instant restores that this job is about to decide on.
     pub(super) async fn time_to_confirm(&self) -> Result<Option<HybridTime>> {
-        if !duramen_failpoint::applies("rule.confirm_horizon") {
+        if !Rule::ConfirmHorizon.applies() {
             return Ok(None);
         }
         let mut specs = vec![self.spec.clone()];
