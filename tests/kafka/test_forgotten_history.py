@@ -130,7 +130,8 @@ def test_restores_without_a_time_if_one_shard_has_forgotten_the_event(node, clie
     assert (result.stdout, "history starts" in result.stderr) == ("", True)
 
 
-def test_consumer_of_a_discarded_topic_is_sent_to_the_first_restored_offset(node, client, topic):
+@pytest.mark.parametrize("is_reverted", [False, True])
+def test_consumer_of_a_discarded_topic_is_sent_to_the_first_restored_offset(node, client, topic, is_reverted):
     """An earlier offset is out of range, so `auto.offset.reset=latest` would skip the restored records."""
     client.create(topic)
     client.produce(topic, batch(["trimmed", "trimmed", "kept"]))
@@ -141,6 +142,10 @@ def test_consumer_of_a_discarded_topic_is_sent_to_the_first_restored_offset(node
     client.produce(topic, batch(["discarded"] * 5))
     epoch = client.epoch(topic)
     node.ctl("stream", "restore", topic, "--as-of", good, "--replace", "--yes")
+    if is_reverted:
+        restored = now()
+        client.produce(topic, batch(["bad"]))
+        node.ctl("stream", "restore", topic, "--as-of", restored, "--revert", "--yes")
     assert client.end_of_epoch(topic, epoch) == 2
     flood(node, JOURNAL_EVENTS)
     assert client.end_of_epoch(topic, epoch) == 2

@@ -157,6 +157,17 @@ impl Lineage<'_> {
         Some(self.swap(self.with_same_offsets(stream).last()?)?.finished)
     }
 
+    /// The lowest offset that restores have brought back since the stream's offsets got their meaning. It is zero if they got it from a
+    /// creation, and `None` if nothing is known about the stream's origin.
+    pub fn first_restored(self, stream: StreamId) -> Option<Offset> {
+        let firsts = self.with_same_offsets(stream).filter_map(|stream| match self.origin(stream) {
+            Origin::Created => Some(Offset::ZERO),
+            Origin::Restored(swap) => Some(swap.first),
+            Origin::Unknown(_) => None,
+        });
+        firsts.min()
+    }
+
     /// The last position of `replaced` that stayed valid, if an untrim or a revert has replaced it on the way to `current`.
     pub fn kept_end(self, replaced: StreamId, current: StreamId) -> Option<Offset> {
         let mut swaps = successors(self.swap(current), |swap| self.swap(swap.live.or(swap.source)?));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use duramen_replication::shard::Shard;
-use duramen_state::{EpochHistory, Layout, Origin};
+use duramen_state::{EpochHistory, Layout};
 use duramen_types::{Offset, StreamId};
 
 use super::{ErrorCode, KafkaResult};
@@ -80,11 +80,7 @@ impl Located {
         if end >= self.first {
             return (known, end);
         }
-        let first_restored = match self.state.get().lineage().origin(self.id) {
-            Origin::Restored(swap) if !swap.keeps_positions() => swap.first,
-            Origin::Restored(_) | Origin::Created => Offset::ZERO,
-            Origin::Unknown(_) => self.first,
-        };
+        let first_restored = self.state.get().lineage().first_restored(self.id).unwrap_or(self.first);
         (known, end.max(first_restored))
     }
 

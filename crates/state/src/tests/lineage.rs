@@ -22,8 +22,18 @@ fn with_stream(level: u16) -> (Driver, StreamId) {
 
 /// Restores `source` up to `end`, and replaces it if it exists.
 fn restore(driver: &mut Driver, mode: RestoreMode, source: StreamId, end: u32) -> StreamId {
+    restore_from(driver, mode, source, Offset::ZERO, end)
+}
+
+fn restore_from(
+    driver: &mut Driver,
+    mode: RestoreMode,
+    source: StreamId,
+    first: Offset,
+    end: u32,
+) -> StreamId {
     let live = driver.state.stream(source).map(|_| source);
-    let (base, first) = (Offset::ZERO, Offset::ZERO);
+    let base = Offset::ZERO;
     let spec = RestoreSpec { source, base, first, end: Offset::new(end.into()), ..spec(mode, live) };
     let copy = StreamId::new(driver.state.end().get());
     let begin = RestoreOp::Begin { spec: Box::new(spec), cursors: Default::default() };
@@ -80,8 +90,27 @@ fn origin_that_was_evicted_before_level_4_stays_unknown() {
     for state in copies(&driver) {
         assert_eq!(state.lineage().origin(untrimmed), Origin::Unknown(bound));
         assert_eq!(state.lineage().restored_until(untrimmed), bound);
+        assert_eq!(state.lineage().first_restored(untrimmed), None);
     }
     assert_eq!(driver.state.lineage().origin(newer), Origin::Created);
+}
+
+#[test]
+fn first_restored_offset_outlasts_restores_that_keep_positions() {
+    let (mut driver, mut stream) = with_stream(4);
+    let steps = [
+        (RestoreMode::Untrim, 3, 0),
+        (RestoreMode::Replace, 4, 4),
+        (RestoreMode::Untrim, 6, 4),
+        (RestoreMode::Untrim, 2, 2),
+        (RestoreMode::Replace, 5, 5),
+    ];
+    for (mode, first, expected) in steps {
+        stream = restore_from(&mut driver, mode, stream, Offset::new(first), 10);
+        evict_all_events(&mut driver);
+        let found = driver.state.lineage().first_restored(stream);
+        assert_eq!(found, Some(Offset::new(expected)), "{mode:?} from {first}");
+    }
 }
 
 #[test]
