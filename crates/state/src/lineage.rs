@@ -5,12 +5,13 @@
 
 mod origins;
 
+use std::collections::BTreeMap;
 use std::iter::successors;
 
 use duramen_types::{FeatureLevel, HybridTime, Offset, RestoreMode, StreamId};
 
 pub(crate) use self::origins::Origins;
-use crate::{Change, Restore, ShardState};
+use crate::{Change, Event, Restore, ShardState};
 
 /// How a stream came into being.
 #[doc(hidden)]
@@ -91,10 +92,17 @@ impl ShardState {
         let named = self.names.values().flat_map(|names| names.values().copied());
         let replaced = self.restores.successors.keys().copied();
         let restored = self.journal.events().filter(|event| event.restored().is_some());
-        let streams = Vec::from_iter(named.chain(replaced).chain(restored.map(|event| event.stream)));
-        for stream in streams {
-            self.keep_origin(stream);
+        // A shard can have a million streams, which must not each search the whole journal.
+        let mut events = BTreeMap::<StreamId, Vec<&Event>>::new();
+        for event in self.journal.events() {
+            events.entry(event.stream).or_default().push(event);
         }
+        let mut origins = self.origins.clone();
+        for stream in named.chain(replaced).chain(restored.map(|event| event.stream)) {
+            let own = events.get(&stream).into_iter().flatten().copied();
+            origins.insert(stream, self.lineage().origin_from(stream, own));
+        }
+        self.origins = origins;
     }
 
     /// Stores what is known about the stream's origin now, so that the journal may evict it.
@@ -106,6 +114,11 @@ impl ShardState {
 
 impl Lineage<'_> {
     pub fn origin(self, stream: StreamId) -> Origin {
+        self.origin_from(stream, self.0.journal.events().filter(|event| event.stream == stream))
+    }
+
+    /// The stream's origin, given its events in the journal, newest first.
+    fn origin_from<'a>(self, stream: StreamId, events: impl Iterator<Item = &'a Event>) -> Origin {
         let state = self.0;
         if let Some(stored) = state.origins.get(stream) {
             return stored;
@@ -115,7 +128,7 @@ impl Lineage<'_> {
         if stream == StreamId::ZERO || (is_tracked && state.level >= FeatureLevel::LINEAGE) {
             return Origin::Created;
         }
-        for event in state.journal.events().filter(|event| event.stream == stream) {
+        for event in events {
             match &event.change {
                 Change::Restored(job) => return Origin::Restored(Swap::new(job, event.time, event.tail)),
                 Change::Created(_) => return Origin::Created,
