@@ -93,6 +93,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a flush waits for the store.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a flush may take in addition, to check whether failed purges would succeed now. A peer waits for it for 70 seconds in total.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The identity of the node and its archive, and the archiver's configuration.
 #[derive(Debug, Clone)]
@@ -385,6 +387,16 @@ impl ArchiveTask {
 
     /// Archives everything that was committed before the call, and advances the closed timestamp of every led shard past it.
     pub async fn flush(&self) -> Result<()> {
+        self.archive_led_shards().await?;
+        // After the recovery of a bucket, the operator checks the node's health next. An error that outlasts the timeout just stays.
+        let opened = self.context.opened().await?;
+        let _ =
+            tokio::time::timeout(RECHECK_TIMEOUT, retention::clear_resolved_errors(&self.context, &opened))
+                .await;
+        Ok(())
+    }
+
+    async fn archive_led_shards(&self) -> Result<()> {
         self.context.opened().await?;
         if self.uploads.led().next().is_none() {
             return Ok(());

@@ -29,6 +29,26 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum time between two warnings that segments are removed early.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// Reads the shard's last manifest back from the store, and returns the end of its entries.
+async fn confirmed_end(opened: &OpenArchive, shard: &Shard) -> Result<Index, String> {
+    let log = opened.view.log(shard.id).await.map_err(|error| error.to_string())?;
+    if shard.has_peers() {
+        // Another node may have archived it.
+        log.refresh().await.map_err(|error| error.to_string())?;
+    }
+    duramen_tiering::confirm(log).await.map_err(|error| error.to_string())
+}
+
+/// Clears the errors of the purges whose manifests can be read again. Their next attempt may be minutes away.
+pub(super) async fn clear_resolved_errors(context: &Context, opened: &OpenArchive) {
+    for shard in context.shards.replicas() {
+        let part = Activity::Retention(shard.id);
+        if context.errors.holds(part) && confirmed_end(opened, shard).await.is_ok() {
+            context.errors.recovered(part);
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Purging {
     context: Arc<Context>,
@@ -176,12 +196,7 @@ impl Purging {
             // This doesn't lock the archiver, which may be busy for a long time.
             let confirm = async {
                 is_deleted.as_ref().map_err(ToString::to_string)?;
-                let log = opened.view.log(shard).await.map_err(|error| error.to_string())?;
-                if handle.has_peers() {
-                    // Another node may have archived it.
-                    log.refresh().await.map_err(|error| error.to_string())?;
-                }
-                duramen_tiering::confirm(log).await.map_err(|error| error.to_string())
+                confirmed_end(opened, handle).await
             };
             let confirmed = confirm.await;
             let confirmed = match confirmed {

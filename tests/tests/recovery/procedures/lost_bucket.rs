@@ -63,12 +63,13 @@ fn health_fails_until_a_lost_retention_window_is_set_again() -> Result<()> {
 pub(super) const PURGING: &str = "DURAMEN_ARCHIVE__SEGMENT_AGE=1s\nDURAMEN_LOCAL_RETENTION__BYTES=0B\n\
     DURAMEN_WAL__SEGMENT_SIZE=1MiB\nDURAMEN_LOG__RECORD_LIMIT=64KiB\nDURAMEN_LOG__BATCH_LIMIT=128KiB";
 
+/// Fills and archives more than one WAL segment of a [`PURGING`] node.
+const FILL_SEGMENT: &str = "head -c 2000000 /dev/urandom | base64 -w 50000 | duramenctl append bulk --batch-records 1; duramenctl archive flush";
+
 /// Appends to another stream until a [`PURGING`] node has deleted its first WAL segment.
 pub(super) fn purge_wal(machine: &Machine) -> Result<()> {
     let first = machine.run("ls /var/lib/duramen/wal | sed -n 1p")?;
-    machine.run(
-        "head -c 2000000 /dev/urandom | base64 -w 50000 | duramenctl append bulk --batch-records 1; duramenctl archive flush",
-    )?;
+    machine.run(FILL_SEGMENT)?;
     let is_purged = format!("test ! -e /var/lib/duramen/wal/{}", first.trim());
     Deadline::after_secs(60).wait(|| machine.run(&is_purged)).map(drop)
 }
@@ -92,6 +93,27 @@ fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
     ensure!(machine.try_run("duramenctl health")?.code != 0);
 
     machine.run("cp -a complete/. archive")?;
+    machine.run(&procedure()?).map(drop)
+}
+
+#[test]
+fn node_is_healthy_although_a_purge_has_failed_during_the_loss() -> Result<()> {
+    let machine = Machine::start(&PURGING.replace("AGE=1s", "AGE=4s"))?;
+    machine.append()?;
+    machine.run(REPLICATE)?;
+    let purge_has_failed = || {
+        let status = machine.try_run("duramenctl archive status")?;
+        ensure!(status.output.contains("local retention of shard"), "{status:?}");
+        Ok(())
+    };
+    // On a busy machine, the purge may come before the loss.
+    Deadline::after_secs(120).wait(|| {
+        machine
+            .run(&format!("{FILL_SEGMENT}; cp -a replica copied; mv archive complete; mv copied archive"))?;
+        let failed = Deadline::after_secs(15).wait(purge_has_failed);
+        machine.run("cp -a complete/. archive; rm -r complete")?;
+        failed
+    })?;
     machine.run(&procedure()?).map(drop)
 }
 
