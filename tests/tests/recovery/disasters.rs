@@ -309,7 +309,9 @@ fn verify_names_a_corrupt_archive_object() -> Result<()> {
 #[test]
 fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
     let commands = commands(DISASTER_RECOVERY, "Continue without a copy of the bucket")?;
-    let [list, read_all, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let [check, list, read_all, append] = &commands[..] else {
+        anyhow::bail!("other commands: {commands:?}")
+    };
     let mut machine = Machine::new()?;
     let node = machine.node()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
@@ -318,6 +320,7 @@ fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
 
     let new_archive = format!("file://{}", machine.path("new-archive").display());
     machine.other = Some(machine.settings("new-node").set("archive.url", &new_archive).start()?);
+    machine.run_ok(check, Some(&node))?;
     ensure!(machine.run_ok(list, Some(&node))?.contains("\"orders\""), "the streams are listed");
     machine.run_ok(read_all, Some(&node))?;
     machine.run_ok(append, Some(&node))?;
