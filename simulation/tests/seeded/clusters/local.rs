@@ -8,7 +8,7 @@ use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error};
 use duramen_failpoint::Tuning;
 use duramen_node::Node;
 use duramen_restore_core::{BranchOptions, Target, branch};
-use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants};
+use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants, Machine};
 use duramen_simulation::{observe, stream_ref};
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, BranchName, FencingToken, Offset};
@@ -130,8 +130,19 @@ fn expect_rescued(mut harness: Harness) -> Result<Harness> {
     let all = windows(&mut harness.cluster, 2)?;
     let streams: Vec<_> =
         all.iter().flat_map(|window| &window.streams).map(|one| (one.stream.as_str(), one.records)).collect();
-    ensure!(all.len() == 1 && streams == [("readings~rescued", 3)], "{all:?}");
+    ensure!(streams == [("readings~rescued", 3)], "{all:?}");
+    if has_cut_its_tail(&harness.cluster.machines[0]) {
+        ensure!(all.iter().all(|window| window.fate == WindowFate::GivenUp), "{all:?}");
+    } else {
+        ensure!(all.len() == 1 && all[0].fate == WindowFate::Rescued, "{all:?}");
+    }
     Ok(harness)
+}
+
+/// Whether a power cut has torn a write. The node then can't rule out that the write had provisional records.
+fn has_cut_its_tail(machine: &Machine) -> bool {
+    let files = machine.disk.files();
+    files.iter().any(|file| file.ends_with("wal/suspect") || file.ends_with("wal/incomplete-terms.json"))
 }
 
 fn only_plain_batches() -> Result<Harness> {
