@@ -32,7 +32,9 @@ pub(super) fn check_tenant(tenant: &TenantName) -> Result<()> {
 
 pub(super) fn check_request(request: &RestoreRequest) -> Result<()> {
     check_tenant(&request.stream.tenant)?;
-    if let Some((topic, _)) = request.stream.name.as_partition().filter(|_| request.new_name.is_none()) {
+    if request.new_name.is_none()
+        && let Some((topic, _)) = request.stream.name.as_partition()
+    {
         return invalid(format!(
             "stream {} is a partition; restore the whole topic {topic}, or copy the partition to another name",
             request.stream

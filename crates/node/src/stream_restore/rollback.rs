@@ -127,8 +127,8 @@ impl<'a> RollbackJob<'a> {
         Ok(true)
     }
 
-    /// Returns whether an undecided job that [decides](super::job::Role::decides) may do so, as far as transactions are concerned. Once
-    /// that holds, it does for good.
+    /// Returns whether an undecided job that [decides](super::job::Role::decides) may do so, as far as transactions are concerned.
+    /// After it has returned true, the job never has to prepare again.
     pub(super) async fn prepare(&self) -> Result<bool> {
         let kind = Kind::of(self.spec);
         let has_transactions = self.restores.local.shards.meta().view.level() >= FeatureLevel::TRANSACTIONS;
