@@ -12,7 +12,7 @@ use duramen_archive::{BranchView, Store};
 use duramen_types::{BranchName, HybridTime};
 use serde::Serialize;
 
-use crate::{Result, content};
+use crate::{Result, Target, content};
 use rule::CommonPrefix;
 
 /// The branch that a command resolves to if none is named.
@@ -87,6 +87,37 @@ pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
         }
     }
     Ok(meant)
+}
+
+impl Meant {
+    /// Returns whether the clients may have moved from `branch` to another candidate by `target`, so that `branch` lacks their records.
+    ///
+    /// That is the case if all records of a candidate are newer than the last record of `branch`, or if a candidate can't be read. A
+    /// branch that has received records since is in use beside the others. A restore point or a position identifies its history by itself.
+    #[doc(hidden)]
+    pub async fn may_be_superseded(&self, store: &Store, target: &Target) -> Result<bool> {
+        let until = match target {
+            Target::Name(_) | Target::Position(_) => return Ok(false),
+            Target::Time(time) => *time,
+            Target::Latest | Target::LatestPerShard => HybridTime::MAX,
+        };
+        let own = self.open.iter().find(|candidate| candidate.branch == self.branch);
+        let last_record = own.and_then(|own| own.last_record);
+        for other in self.open.iter().filter(|candidate| candidate.branch != self.branch) {
+            if other.problem.is_some() {
+                return Ok(true);
+            }
+            let view = BranchView::open(store, &other.branch).await?;
+            let first_record = match read::first_entry(&view).await {
+                Err(error) if !error.is_retryable() => return Ok(true),
+                read => read?,
+            };
+            if first_record > last_record && first_record <= Some(until) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 /// The time of the branch's last user write. Non-retryable errors are ignored, because the command itself reports corruption.

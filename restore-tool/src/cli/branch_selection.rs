@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use duramen_archive::Store;
-use duramen_restore::{Candidate, HydrateOptions, Meant, deleted_branch, meant};
+use duramen_restore::{Candidate, HydrateOptions, Meant, Target, deleted_branch, meant};
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
@@ -45,35 +45,56 @@ pub(crate) async fn for_hydrate(
     for_write(store, on, "restoring").await
 }
 
-/// Selects the branch for a read-only command. If the choice is ambiguous, warns and uses the last branch that certainly contains all of
-/// the starting branch's data. Prints nothing if `is_quiet` is set.
-pub(crate) async fn for_read(
+/// Selects the branch for `plan`. If the choice is ambiguous, warns and uses the last branch that certainly contains all of the starting
+/// branch's data.
+pub(crate) async fn for_plan(store: &Store, on: &BranchArg) -> Result<BranchName, CommandError> {
+    if on.source == BranchSource::Flag {
+        return Ok(on.branch.clone());
+    }
+    let meant = resolve_for_read(store, on).await?;
+    explain(&meant, on.source, "planning");
+    Ok(meant.branch)
+}
+
+/// Selects the branch for `export` like [`for_plan`], but fails with the list of candidates if the export may lack the clients' newest
+/// records. Prints nothing if `is_quiet` is set.
+pub(crate) async fn for_export(
     store: &Store,
     on: &BranchArg,
-    action: &str,
+    target: &Target,
     is_quiet: bool,
 ) -> Result<BranchName, CommandError> {
     if on.source == BranchSource::Flag {
         return Ok(on.branch.clone());
     }
+    let meant = resolve_for_read(store, on).await?;
+    if meant.may_be_superseded(store, target).await? {
+        return Err(CommandError::AmbiguousBranch(Box::new(meant), on.source));
+    }
+    if !is_quiet {
+        explain(&meant, on.source, "exporting");
+    }
+    Ok(meant.branch)
+}
+
+/// Follows the successors of the default branch. Fails if the choice is ambiguous and the candidates' common ancestor is deleted.
+async fn resolve_for_read(store: &Store, on: &BranchArg) -> Result<Meant, CommandError> {
     let meant = resolve(store, &on.branch).await?;
     ensure_readable_candidate(&meant)?;
     if meant.open.first().is_some_and(|first| first.branch != meant.branch) {
-        // The candidates' common ancestor is deleted.
         return Err(CommandError::AmbiguousBranch(Box::new(meant), on.source));
     }
-    match meant.open.is_empty() {
-        _ if is_quiet => {}
-        true => print_notes(&meant, action),
-        false => {
-            let candidate_list = candidate_list(&meant, on.source);
-            let branch = &meant.branch;
-            eprintln!(
-                "warning: {candidate_list}Using {branch}. To use another branch, add its --branch option."
-            );
-        }
+    Ok(meant)
+}
+
+/// Prints which branch a read-only command uses, with a warning if the choice is ambiguous.
+fn explain(meant: &Meant, source: BranchSource, action: &str) {
+    if meant.open.is_empty() {
+        return print_notes(meant, action);
     }
-    Ok(meant.branch)
+    let candidate_list = candidate_list(meant, source);
+    let branch = &meant.branch;
+    eprintln!("warning: {candidate_list}Using {branch}. To use another branch, add its --branch option.");
 }
 
 /// Returns every candidate branch.
@@ -144,7 +165,7 @@ fn print_notes(meant: &Meant, action: &str) {
 /// The error message that asks the user to choose, with one `--branch` line per candidate.
 pub(crate) fn question(meant: &Meant, source: BranchSource) -> String {
     format!(
-        "{}Nothing was changed. Add the --branch option for the branch that the lost node was writing. (For a restore drill, use \
+        "{}Nothing was changed. Add the --branch option for the branch that your clients were writing to. (For a restore drill, use \
          `hydrate --copy`: copies never make the choice ambiguous.)",
         candidate_list(meant, source)
     )

@@ -79,8 +79,7 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             let target = optional_target(&target, now)?.ok_or_else(|| {
                 CommandError::usage(format!("no restore target was given; use {TARGET_OPTIONS}"))
             })?;
-            let is_quiet = false;
-            let branch = branch_selection::for_read(&store, &on, "planning", is_quiet).await?;
+            let branch = branch_selection::for_plan(&store, &on).await?;
             let view = BranchView::open(&store, &branch).await?;
             let plan = duramen_restore::plan(&view, &target).await?;
             let details = details(&view, &common, &plan, verbosity).await;

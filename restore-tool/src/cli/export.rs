@@ -109,7 +109,7 @@ pub(super) async fn run(
     };
     // Standard error carries the JSON report in this case, and the report names the branch.
     let is_quiet = as_json && output.is_none();
-    let branch = branch_selection::for_read(store, &on, "exporting", is_quiet).await?;
+    let branch = branch_selection::for_export(store, &on, &target, is_quiet).await?;
     let progress = Progress::new("exporting");
     let file = output.map(|path| OutputFile::create(path, store.random())).transpose()?;
     let mut out: Box<dyn Write + Send> = match &file {

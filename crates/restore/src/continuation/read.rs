@@ -176,6 +176,34 @@ async fn last_used(view: &BranchView) -> Result<Vec<ViewRow>> {
     Ok(Vec::new())
 }
 
+/// The time of the first user entry that the branch itself wrote and still retains, or `None` if there is none.
+pub(crate) async fn first_entry(view: &BranchView) -> Result<Option<HybridTime>> {
+    let mut times = Vec::new();
+    for shard in view.shard_ids() {
+        let rows = view.log(shard).await?.rows();
+        let Some(oldest) = rows.first_after(HybridTime::ZERO).await? else { continue };
+        let mut cursor = rows.cursor(oldest.first, None);
+        while let Some(row) = cursor.next().await? {
+            if !row.has_user_entries {
+                continue;
+            }
+            let visible = row.first..row.end;
+            let row = ViewRow { shard, branch: view.branch().name.clone(), row, visible };
+            let mut first = None;
+            each_entry(view, &row, |entry| {
+                if entry.head.body.is_user() {
+                    first.get_or_insert(entry.time);
+                }
+            })
+            .await?;
+            // The segment's own time approximates that of the entry if the segment has expired.
+            times.push(first.unwrap_or(row.row.first_time));
+            break;
+        }
+    }
+    Ok(times.into_iter().min())
+}
+
 /// The time of the last user entry that the branch itself wrote, or `None` if there is none.
 pub(crate) async fn last_entry(view: &BranchView) -> Result<Option<HybridTime>> {
     let mut rows = last_used(view).await?;

@@ -4,12 +4,12 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::lost_bucket::{COPY_BACK, REPLICATE, with_purged_records};
-use super::{LOSE_LAST_SEGMENT, Machine, ON_REQUEST, READ, blocks, commands, inline, now};
+use super::{EXPORT, LOSE_LAST_SEGMENT, Machine, ON_REQUEST, READ, blocks, commands, inline, now};
 
 const PAGE: &str = "export-import.md";
 
 #[test]
-fn export_fails_or_warns_if_it_may_lack_records() -> Result<()> {
+fn export_fails_if_it_may_lack_records() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
     let export = commands(PAGE, "Export from the archive")?;
     machine.append()?;
@@ -19,9 +19,22 @@ fn export_fails_or_warns_if_it_may_lack_records() -> Result<()> {
     machine.run(&format!("rm all.jsonl; {REPLICATE}; {LOSE_LAST_SEGMENT}"))?;
     machine.fail(&export, "export", 3)?;
     machine.run(&format!("test ! -e all.jsonl; {COPY_BACK}"))?;
+
+    // Until `main` gets another record, the clients may have moved to the new branch.
+    let before = now();
     let _staging = machine.start_staging()?;
+    let output = machine.fail(&export, "export", 2)?;
+    ensure!(output.contains("--branch staging"), "{output}");
+    machine.fail("duramen-restore export --all --json", "export", 2)?;
+    machine.run("test ! -e all.jsonl; duramenctl archive flush")?;
+    ensure!(machine.count(&format!("{EXPORT} --branch main"))? == 10);
+    ensure!(machine.count(&format!("duramen-restore export orders --target-time {before}"))? == 10);
+    machine.append()?;
     let output = machine.run(&export)?;
-    ensure!(output.contains("warning: the branch is ambiguous"), "{output}");
+    ensure!(output.contains("20 all.jsonl") && output.contains("warning: the branch is"), "{output}");
+
+    machine.run("rm all.jsonl archive/branches/staging.json")?;
+    machine.fail(&export, "export", 2)?;
     Ok(())
 }
 
