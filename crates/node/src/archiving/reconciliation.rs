@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
+use duramen_archive::Owner;
 use duramen_tiering::ShardArchiver;
 use duramen_types::{Index, ShardId};
 use futures::future::{BoxFuture, join_all};
@@ -42,8 +43,35 @@ impl ArchiveTask {
             let (results, _) = tokio::join!(timeout(FLUSH_TIMEOUT, shards), fence);
             // The health check reports a maintenance policy that the store has lost.
             let _ = timeout(LOOKUP_TIMEOUT, Box::pin(self.horizon.refresh(Duration::ZERO))).await;
-            results.unwrap_or_default().into_iter().collect()
+            results.unwrap_or_default().into_iter().collect::<Result<()>>()?;
+            self.restore_owner().await
         })
+    }
+
+    /// Claims the branch again if the store has lost its owner object, without which a new cluster could take the branch over.
+    async fn restore_owner(&self) -> Result<()> {
+        let store = &self.context.store;
+        let settings = &self.context.settings;
+        // The flush reports a store that doesn't respond.
+        let Ok(Ok(None)) = timeout(LOOKUP_TIMEOUT, Owner::read(store, &settings.branch)).await else {
+            return Ok(());
+        };
+        tracing::warn!(branch = %settings.branch, "the archive has lost the branch's owner object; writing it again");
+        self.claim_branch().await.map_err(|error| {
+            let message = format!(
+                "the archive at {} has lost the owner of branch {}, which can't be written again: {error}. Put the missing objects back, \
+                 or see \"Bucket lost\" in the runbook",
+                self.url(),
+                settings.branch
+            );
+            Error::new(Code::Unavailable, message)
+        })
+    }
+
+    async fn claim_branch(&self) -> std::result::Result<(), OpenError> {
+        let settings = &self.context.settings;
+        let archive = settings.id.ok_or(OpenError::Unbound)?;
+        Ok(claim(&self.context.store, archive, &settings.branch, settings.cluster).await?)
     }
 
     /// Fails unless the store has each of these shards up to its index. Call it after [`Self::reconcile`] and a flush, for the shards
@@ -95,9 +123,7 @@ impl ArchiveTask {
 
     async fn rewind(&self, opened: &OpenArchive, id: ShardId) -> std::result::Result<(), RewindError> {
         let context = &self.context;
-        let settings = &context.settings;
-        let archive = settings.id.ok_or(OpenError::Unbound)?;
-        claim(&context.store, archive, &settings.branch, settings.cluster).await.map_err(OpenError::from)?;
+        self.claim_branch().await?;
         let no_cycles = self.closing.forget(id).await;
         let led = self.uploads.led().find(|(shard, _)| shard.id == id);
         let (Some((shard, _)), Some(open)) = (led, opened.shards.get(&id)) else {

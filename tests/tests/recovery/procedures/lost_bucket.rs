@@ -42,6 +42,36 @@ fn node_uploads_what_a_lagging_replica_lacks() -> Result<()> {
 }
 
 #[test]
+fn flush_claims_the_branch_again_if_the_replica_lacks_its_owner() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run(&format!("{REPLICATE}; rm replica/main/owner.json; {COPY_BACK}"))?;
+    machine.run(&procedure()?)?;
+    machine.run("test -e archive/main/owner.json")?;
+    let (status, output) = machine.node_on("main").start_expecting_failure()?;
+    ensure!(!status.success(), "{output}");
+    Ok(())
+}
+
+#[test]
+fn list_shows_that_the_replica_lacks_a_kept_branch_or_its_protection() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    let keep = |name: &str| machine.run(&format!("duramen-restore branch {name} --latest --keep"));
+    let lists_kept_branch = || Ok::<_, anyhow::Error>(machine.run(&procedure()?)?.contains("  kept  "));
+    machine.run(REPLICATE)?;
+    keep("year-end")?;
+    ensure!(lists_kept_branch()?);
+    machine.run("rm archive/year-end/owner.json")?;
+    ensure!(!lists_kept_branch()?);
+    machine.run(COPY_BACK)?;
+    ensure!(!machine.run(&procedure()?)?.contains("year-end"));
+    keep("year-end-2")?;
+    ensure!(lists_kept_branch()?);
+    Ok(())
+}
+
+#[test]
 fn health_fails_until_a_lost_retention_window_is_set_again() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
     let set_window = |window: &str| {
