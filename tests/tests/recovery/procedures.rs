@@ -7,6 +7,7 @@ mod aborted_moves;
 mod erasure;
 mod exports;
 mod gaps;
+mod going_back;
 mod kept_points;
 mod lost_bucket;
 mod lost_disk;
@@ -15,6 +16,7 @@ mod possibly_lost;
 mod restores;
 mod salvage;
 mod stream_restores;
+mod tokens;
 mod upkeep;
 mod versioned_bucket;
 

@@ -1,0 +1,77 @@
+//! "Go back after finalizing", with the real binaries of the last release.
+
+use anyhow::{Result, ensure};
+use duramen_tests::{Programs, released_programs};
+
+use super::lost_bucket::{COPY_BACK, REPLICATE};
+use super::{EXPORT, Machine, ON_REQUEST, READ, commands, inline};
+
+const PAGE: &str = "upgrade.md";
+const HEADING: &str = "Go back after finalizing";
+
+/// A node at the old release's level, with ten archived records.
+fn before_finalizing() -> Result<Machine> {
+    let machine = Machine::start(&format!("{ON_REQUEST}\nDURAMEN_CLUSTER__LEVEL=3"))?;
+    machine.append()?;
+    Ok(machine)
+}
+
+/// Finalizes the upgrade, and archives ten more records.
+fn finalize(machine: &Machine) -> Result<()> {
+    machine.run(&commands(PAGE, "Finalize the upgrade")?)?;
+    machine.append()
+}
+
+/// Step 2. The tools for the archive stay those of the new release.
+fn install_old_package(machine: &Machine, old: &Programs) -> Result<()> {
+    machine.run("systemctl stop duramen; mv /var/lib/duramen finalized")?;
+    std::os::unix::fs::symlink(&old.duramen, machine.path("bin/duramen"))?;
+    Ok(std::os::unix::fs::symlink(&old.duramenctl, machine.path("bin/duramenctl"))?)
+}
+
+#[test]
+fn old_release_serves_the_records_from_before_finalizing() -> Result<()> {
+    let Some(old) = released_programs()? else { return Ok(()) };
+    let machine = before_finalizing()?;
+    finalize(&machine)?;
+    machine.run(&commands(PAGE, HEADING)?)?;
+    install_old_package(&machine, &old)?;
+    // Without step 3, the node would take over the finalized branch, or start an empty log.
+    machine.fail("systemctl start duramen", "systemctl", 1)?;
+
+    machine.run(
+        r#"echo 'branch = "rolled-back"' >> /etc/duramen/duramen.toml
+           echo DURAMEN_BRANCH=rolled-back >> /etc/duramen/duramen.env
+           systemctl start duramen
+           sed -i '/^branch = /d' /etc/duramen/duramen.toml
+           systemctl restart duramen
+           duramenctl health"#,
+    )?;
+    let status = machine.run(&inline(PAGE, HEADING, "duramenctl status")?)?;
+    ensure!(status.contains("0.4.0") && status.contains("rolled-back"), "{status}");
+    ensure!(machine.count(READ)? == 10);
+    ensure!(machine.count(&format!("{EXPORT} --branch main"))? == 20);
+    Ok(())
+}
+
+#[test]
+fn no_way_back_from_a_lagging_replica_or_a_guessed_branch() -> Result<()> {
+    let machine = before_finalizing()?;
+    machine.run(REPLICATE)?;
+    finalize(&machine)?;
+    let procedure = commands(PAGE, HEADING)?;
+    let staging = machine.start_staging()?;
+    machine.fail(&procedure, "branch rolled-back", 2)?;
+    drop(staging);
+    machine.run(&format!("systemctl stop duramen; {COPY_BACK}"))?;
+    machine.fail(&procedure, "branch rolled-back", 5).map(drop)
+}
+
+#[test]
+fn no_way_back_to_a_branch_that_lacks_records() -> Result<()> {
+    let machine = before_finalizing()?;
+    machine.run("duramenctl archive snapshot; ls archive/main/shard-0001/segments/* > first-segments")?;
+    finalize(&machine)?;
+    machine.run("xargs rm < first-segments")?;
+    machine.fail(&commands(PAGE, HEADING)?, "duramen-restore", 3).map(drop)
+}
