@@ -1,17 +1,19 @@
 """Follows the manual's procedures, each with its own release."""
 
 import json
+from datetime import UTC, datetime
 
 import pytest
+from manual import blocks, follow
 from processes import CommandError, wait_for
 from release import Release
 from store import BUCKET, Store
 
 
-def restore(release: Release, arguments: str, *assignments: str) -> None:
+def restore(release: Release, arguments: str) -> None:
     """Restores an uninstalled release onto new volumes, and starts it."""
     release.values["storage"] = {"name": "restored"}
-    release.apply(f"restore.args={{{arguments},--to=/var/lib/duramen,--new-branch=restored}}", *assignments)
+    release.apply(f"restore.args={{{arguments},--to=/var/lib/duramen,--new-branch=restored}}")
     release.wait_for_job("duramen-restore-1")
     release.values["archive"]["restoredBranch"] = "restored"
     release.apply()
@@ -28,6 +30,28 @@ def remove_last_two_of_five(release: Release) -> None:
 
     # An election leaves a removal's outcome unknown. The manual says to repeat the command while the node is listed.
     wait_for("the removal of two nodes", remove_listed_nodes)
+
+
+def briefly(command: str) -> str:
+    """Shortens the wait of a command that is expected to fail."""
+    return command.replace(" 10m", " 5s")
+
+
+def growth(nodes: int) -> str:
+    return blocks("Change the number of nodes")[0].replace("$N", str(nodes))
+
+
+def shrink_to_three(release: Release) -> None:
+    """Follows the procedure once without its step 2, which must stop no pod, and then whole."""
+    commands = blocks("Change the number of nodes")[1]
+    release.values["replicas"] = 3
+    with pytest.raises(CommandError, match="exit code 1"):
+        follow(release, commands.replace("--nodes 3\n", "--nodes 3 --wait 5s\n"))
+    assert len(release.healthy_nodes()) == 5
+    remove_last_two_of_five(release)
+    follow(release, commands)
+    assert len(release.healthy_nodes()) == 3
+    assert release.records("orders", index=3) == ["one"]
 
 
 def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
@@ -50,22 +74,40 @@ def test_single_node_is_rebuilt_from_the_archive(release: Release) -> None:
 
 
 @pytest.mark.slow
-def test_cluster_is_restored_to_a_restore_point(release: Release) -> None:
+def test_cluster_is_restored_to_a_point_in_time(release: Release) -> None:
     release.apply()
     release.wait_until_ready(3)
     release.ctl("append orders", stdin="good\n")
-    release.ctl("restore-point create before")
+    before = datetime.now(UTC).isoformat()
     release.ctl("append orders", stdin="bad\n")
-    release.ctl("archive flush")
-    release.pod(1).exec("duramen-restore", "plan", "--target-name=before")
-    release.uninstall()
+    stop, hydrate, start, _ = (block.replace("$BEFORE", before) for block in blocks("Restore"))
+    follow(release, stop)
     with pytest.raises(CommandError, match="storage.name"):
-        release.apply("restore.args={list}")
-    restore(release, "hydrate,--target-name=before")
-    release.ctl("token accept-restored")
+        follow(release, hydrate)
+    release.values["storage"] = {"name": "restored"}
+    follow(release, hydrate)
+    release.values["archive"]["restoredBranch"] = "restored"
+    follow(release, start)
     assert len(release.healthy_nodes()) == 3
     assert release.records("orders", index=3) == ["good"]
     assert "restored" in release.run_cronjob("verify").log.read_text()
+
+
+@pytest.mark.slow
+def test_restore_job_fails_if_the_archive_lacks_records(release: Release, store: Store) -> None:
+    release.apply("replicas=1")
+    release.wait_until_ready(1)
+    release.ctl("append orders", stdin="good\n")
+    before = datetime.now(UTC).isoformat()
+    stop, hydrate, *_ = (block.replace("$BEFORE", before) for block in blocks("Restore"))
+    follow(release, stop)
+    for key in store.keys(release.namespace):
+        if "/segments/" in key and "/shard-0000/" not in key:
+            store.client.remove_object(BUCKET, key)
+    release.values["storage"] = {"name": "restored"}
+    install, _logs = hydrate.rstrip().rsplit("\n", 1)
+    follow(release, install)
+    release.wait_for_job("duramen-restore-1", exit_code=3)
 
 
 @pytest.mark.slow
@@ -79,7 +121,12 @@ def test_salvage_keeps_the_unarchived_records(release: Release) -> None:
     for pod in release.pods():
         pod.process.kill()
     release.uninstall()
-    restore(release, "salvage,--from=/old/data-duramen-2", "restore.oldClaims={data-duramen-2}")
+    *_, start, salvage = blocks("Restore")
+    release.values["storage"] = {"name": "restored"}
+    follow(release, salvage)
+    release.wait_for_job("duramen-restore-1")
+    release.values["archive"]["restoredBranch"] = "restored"
+    follow(release, start)
     assert release.records("orders", index=3) == ["unarchived"]
 
 
@@ -88,24 +135,20 @@ def test_release_grows_to_five_nodes_and_shrinks(release: Release) -> None:
     release.apply("replicas=1")
     release.wait_until_ready(1)
     release.ctl("append orders", stdin="one\n")
-    release.apply("replicas=3")
+    release.values["replicas"] = 3
+    upgrade, rollout, check = growth(3).splitlines()
+    follow(release, upgrade)
+    with pytest.raises(CommandError, match="exit code 1"):
+        follow(release, briefly(check))
     release.delete("pod duramen-1")
-    release.wait_until_ready(3)
-    assert len(release.healthy_nodes()) == 3
+    follow(release, f"{rollout}\n{check}")
 
-    release.apply("replicas=5")
-    release.wait_until_ready(5)
+    release.values["replicas"] = 5
+    follow(release, growth(5))
     assert sorted(release.pod(index).spec["nodeName"][0] for index in range(1, 6)) == list("aabbc")
     with pytest.raises(CommandError, match="confirmScaleDown"):
         release.apply("replicas=3")
-    assert len(release.healthy_nodes()) == 5
-    remove_last_two_of_five(release)
-    assert len(release.healthy_nodes()) == 3
-    release.apply("replicas=3", "confirmScaleDown=true")
-    release.kubectl("delete pvc data-duramen-4 data-duramen-5")
-    release.wait_until_ready(3)
-    assert len(release.healthy_nodes()) == 3
-    assert release.records("orders", index=3) == ["one"]
+    shrink_to_three(release)
 
 
 @pytest.mark.slow
@@ -115,17 +158,37 @@ def test_release_with_a_replication_factor_scales_without_restarts(release: Rele
     release.wait_until_ready(3)
     first_pods = release.pods()
     release.ctl("append orders", stdin="one\n")
-    release.apply("replicas=5")
-    release.wait_until_ready(5)
-    assert len(release.healthy_nodes()) == 5
+    release.values["replicas"] = 5
+    follow(release, growth(5))
     placement = json.loads(release.ctl("cluster status --json"))["placement"]
     assert (placement["zone_limit"], sorted(len(node["shards"]) for node in placement["nodes"])) == (1, [1, 1, 1, 1, 2])
-    remove_last_two_of_five(release)
-    release.apply("confirmScaleDown=true")
-    release.kubectl("delete pvc data-duramen-4 data-duramen-5")
-    assert len(release.healthy_nodes()) == 3
-    assert release.records("orders", index=3) == ["one"]
+    shrink_to_three(release)
     assert all(pod.exit_code is None and not pod.deleted.is_set() for pod in first_pods)
+
+
+@pytest.mark.slow
+def test_volume_is_not_replaced_until_its_pod_has_a_machine(release: Release) -> None:
+    release.apply()
+    release.wait_until_ready(3)
+    release.ctl("append orders", stdin="one\n")
+    (procedure,) = blocks("Replace a volume")
+    old_numbers = {node["node"] for node in release.healthy_nodes()}
+    follow(release, procedure)
+    nodes = json.loads(release.ctl("cluster status --json"))["nodes"]
+    assert [node["voter"] for node in nodes if node["node"] not in old_numbers] == [True]
+
+    zone = f"--selector=topology.kubernetes.io/zone={release.pod(2).spec['nodeName'][0]}"
+    release.kubectl(f"cordon {zone}")
+    try:
+        delete, *checks = procedure.splitlines()
+        follow(release, delete)
+        for check in checks:
+            with pytest.raises(CommandError, match="exit code 1"):
+                follow(release, briefly(check))
+    finally:
+        release.kubectl(f"uncordon {zone}")
+    follow(release, "\n".join(checks))
+    assert release.records("orders", index=2) == ["one"]
 
 
 @pytest.mark.slow
