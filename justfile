@@ -47,26 +47,26 @@ models:
 
 # Simulate compaction with many seeds
 compaction seeds="3000":
-    DURAMEN_COMPACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- compaction
+    DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- compaction
 
 # Simulate placement with many seeds, and with 50 nodes
 placement seeds="5000":
-    DURAMEN_PLACEMENT_CASES=10 DURAMEN_PLACEMENT_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
+    DURAMEN_PLACEMENT_CASES=10 DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- placement
 
 # Simulate transactions with many seeds, and then run Kafka Streams, Kafka Connect and Flink
 transactions seeds="5000":
-    DURAMEN_TRANSACTION_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- transactions
+    DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- transactions
     cargo build --release
     flink=$(tests/kafka/flink/build) && FLINK=$flink tests/kafka/check target/release -k test_exactly_once
 
 # Simulate instant restores with many seeds, and compare them with copies
 references seeds="5000":
-    DURAMEN_REFERENCE_SEEDS={{ seeds }} DURAMEN_TESTS=full cargo test --release -p duramen-simulation --test seeded -- references
-    DURAMEN_ORACLE_SEEDS=100 cargo test --workspace --test scripted -- instant_restores_equal_copies
+    DURAMEN_SIM_SEEDS={{ seeds }} DURAMEN_TESTS=full cargo test --release -p duramen-simulation --test seeded -- references
+    DURAMEN_SIM_SEEDS=100 cargo test --workspace --test scripted -- instant_restores_equal_copies
 
 # Simulate merging with many seeds, and then measure a year of one record a second
 merging seeds="3000":
-    DURAMEN_MERGING_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- merging
+    DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- merging
     DURAMEN_MERGING_DAYS=365 cargo test --release -p duramen-simulation --test seeded -- merging
 
 # Run the single-node simulation with one seed
@@ -75,23 +75,23 @@ sim seed:
 
 # Run the single-node simulation with a range of seeds, each in its own process
 sims first="1" count="100":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_COUNT={{ count }} cargo test --workspace --test seeded histories
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_SEEDS={{ count }} cargo test --workspace --test seeded histories
 
 # Run the cluster simulation (three or five nodes) with one seed
 sim-cluster seed:
-    DURAMEN_SIM_CLUSTER_SEED={{ seed }} cargo test --workspace --test seeded clusters
+    DURAMEN_SIM_SEED={{ seed }} cargo test --workspace --test seeded clusters
 
 # Run the cluster simulation with a range of seeds: crashes, partitions, corruption, clock jumps, restores and upgrades
 sim-clusters first="1" count="5000":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release --workspace --test seeded clusters
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_SEEDS={{ count }} cargo test --release --workspace --test seeded clusters
 
 # Run the topic simulation with one seed
 sim-topic seed:
-    DURAMEN_SIM_TOPIC_SEED={{ seed }} cargo test --workspace --test seeded topics
+    DURAMEN_SIM_SEED={{ seed }} cargo test --workspace --test seeded topics
 
 # Run the topic simulation with a range of seeds: every kind of restore, under running producers and consumers
 sim-topics first="1" count="3000":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_TOPICS={{ count }} cargo test --release --workspace --test seeded topics
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_SEEDS={{ count }} cargo test --release --workspace --test seeded topics
 
 # Run all deployment tests, including the slow ones: Terraform against moto, systemd, ECS tasks and Helm (needs root)
 deployments:
@@ -131,8 +131,8 @@ encrypted seeds="1000":
     set -euo pipefail
     export DURAMEN_TESTS=full DURAMEN_TEST_KEY=file:$PWD/tests/tests/golden/encrypted/test.key
     cargo test --workspace --test system -- recovery::
-    DURAMEN_SIM_COUNT={{ seeds }} DURAMEN_SIM_CLUSTERS={{ seeds }} cargo test --release -p duramen-simulation \
-        --test seeded --test scripted -- histories clusters expiry merging salvage power_cuts store_faults
+    DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- histories clusters
+    cargo test --release -p duramen-simulation --test seeded --test scripted -- expiry merging salvage power_cuts store_faults
 
 # Run the suites on nodes that send every operation on a data shard to a peer
 remote-shards:

@@ -24,7 +24,7 @@ use anyhow::{Context as _, Result};
 use crate::{runner, seeds, support};
 
 pub fn run() -> Result<()> {
-    if let Some(seed) = support::setting::<u64>("DURAMEN_SIM_CLUSTER_SEED") {
+    if let Some(seed) = seeds::selected() {
         let report = support::seeded(seed, || faults::play(seed));
         let report =
             report.with_context(|| format!("seed {seed}; run it again with `just sim-cluster {seed}`"))?;
@@ -55,5 +55,5 @@ pub fn run() -> Result<()> {
         Ok(())
     })?;
     println!("{count} of {} scripted cluster scenarios passed", cases.len());
-    seeds::play("DURAMEN_SIM_CLUSTER_SEED", support::sample("DURAMEN_SIM_CLUSTERS", 1, 8))
+    seeds::play(seeds::count(1, 8))
 }

@@ -12,13 +12,12 @@ use duramen_failpoint::Tuning;
 pub use self::readers::decode;
 use crate::{seeds, support};
 
-const SEED_VARIABLE: &str = "DURAMEN_COMPACTION_SEED";
 const TOPIC: &str = "state";
 const PARTITIONS: u32 = 2;
 
 pub fn run() -> Result<()> {
-    let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
-        return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_COMPACTION_SEEDS", 1, 8));
+    let Some(seed) = seeds::selected() else {
+        return seeds::play(seeds::count(1, 8));
     };
     Tuning::SmallImages.turn_on();
     if seed.is_multiple_of(2) {

@@ -21,16 +21,16 @@ use duramen_types::Acknowledgement;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::support;
+use crate::{seeds, support};
 
 const ROUNDS: u32 = 30;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run() -> Result<()> {
-    let seed: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);
+    let seed = seeds::selected().unwrap_or(1);
     let bits: usize = support::sample("DURAMEN_DAMAGE_BITS", 1, 2);
     let counts = support::seeded(seed, || Harness::new(seed)?.play(bits));
-    let counts = counts.with_context(|| format!("again with DURAMEN_DAMAGE_SEED={seed}"))?;
+    let counts = counts.with_context(|| format!("again with DURAMEN_SIM_SEED={seed}"))?;
     println!("seed {seed}: {counts:?}");
     for (kind, count) in [("segments", counts.segments), ("snapshots", counts.snapshots)] {
         ensure!(count > 0, "there were no {kind} to corrupt");

@@ -20,7 +20,7 @@ use duramen_types::{Acknowledgement, HybridTime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::support;
+use crate::{seeds, support};
 
 /// How many rounds of operations are archived, and how many unarchived rounds follow them.
 const ARCHIVED_ROUNDS: u32 = 24;
@@ -33,16 +33,11 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run() -> Result<()> {
     support::seeded(1, replay::corrupt_entry_after_the_checkpoint).context("corruption during replay")?;
-    let first: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);
-    let count: u64 = support::sample("DURAMEN_DAMAGE_SEEDS", 1, 3);
     let bits: usize = support::sample("DURAMEN_DAMAGE_BITS", 1, 4);
-    for seed in first..first.saturating_add(count) {
+    for seed in seeds::selected_or(1..1 + seeds::count(1, 3)) {
         let counts = support::seeded(seed, || Harness::new(seed).play(bits));
         let counts = counts.with_context(|| {
-            format!(
-                "seed {seed}; again with DURAMEN_DAMAGE_SEED={seed} DURAMEN_DAMAGE_SEEDS=1 \
-                 DURAMEN_DAMAGE_BITS={bits}"
-            )
+            format!("seed {seed}; again with DURAMEN_SIM_SEED={seed} DURAMEN_DAMAGE_BITS={bits}")
         })?;
         println!("seed {seed}: {counts:?}");
         let restored = seed.is_multiple_of(RESTORED_SEED_INTERVAL);

@@ -16,18 +16,16 @@ use anyhow::{Context as _, Result};
 use duramen_simulation::World;
 
 use self::deployment::Deployment;
-use crate::{runner, support};
-
-const SEED_VARIABLE: &str = "DURAMEN_EXPIRY_SEED";
+use crate::{runner, seeds, support};
 
 pub fn run() -> Result<()> {
-    let Some(seed) = support::setting(SEED_VARIABLE) else {
+    let Some(seed) = seeds::selected() else {
         let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
         // Regression seed: segments that a branch kept from expiring become eligible a second time.
-        runner::run_child(SEED_VARIABLE, 632)?;
-        let count: u64 = support::sample("DURAMEN_EXPIRY_SEEDS", 1, 16);
+        seeds::run_child(632)?;
+        let count: u64 = seeds::count(1, 16);
         return runner::for_each(first..first + count, |seed| {
-            runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
+            seeds::run_child(seed).map(|output| println!("{output}"))
         });
     };
     support::seeded(seed, || {

@@ -14,10 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 use self::harness::Harness;
 use self::node::NextEvent;
-use crate::{harness, runner, support};
-
-/// If this variable is set, the binary runs only that seed. The runner starts one process per seed.
-const SEED_VARIABLE: &str = "DURAMEN_FULL_DISK_GAME";
+use crate::{harness, runner, seeds, support};
 
 pub fn run() -> Result<()> {
     if let Some(full) = support::setting::<String>("DURAMEN_FULL_DISK") {
@@ -27,12 +24,11 @@ pub fn run() -> Result<()> {
         return NextEvent::ALL.into_iter().try_for_each(|then| full_at(seed, at, then, true));
     }
     let tried: u64 = support::sample("DURAMEN_FULL_DISKS", 3, 20);
-    if let Some(seed) = support::setting(SEED_VARIABLE) {
+    if let Some(seed) = seeds::selected() {
         return play(seed, tried);
     }
-    let seeds: u64 = support::sample("DURAMEN_FULL_DISK_SEEDS", 1, 2);
-    runner::for_each(support::seed_range(seeds), |seed| {
-        println!("{}", runner::run_child(SEED_VARIABLE, seed)?);
+    runner::for_each(support::seed_range(seeds::count(1, 2)), |seed| {
+        println!("{}", seeds::run_child(seed)?);
         Ok(())
     })?;
     restores::hydrating(tried)?;

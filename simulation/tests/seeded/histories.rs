@@ -13,7 +13,7 @@ use simulation::Simulation;
 use crate::{seeds, support};
 
 pub fn run() -> Result<()> {
-    match support::setting::<u64>("DURAMEN_SIM_SEED") {
+    match seeds::selected() {
         Some(seed) => one(seed),
         None => many(),
     }
@@ -27,5 +27,5 @@ fn one(seed: u64) -> Result<()> {
 }
 
 fn many() -> Result<()> {
-    seeds::play("DURAMEN_SIM_SEED", support::sample("DURAMEN_SIM_COUNT", 1, 12))
+    seeds::play(seeds::count(1, 12))
 }

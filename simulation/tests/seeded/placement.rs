@@ -11,11 +11,10 @@ use anyhow::{Context as _, Result};
 
 use crate::{runner, seeds, support};
 
-const SEED_VARIABLE: &str = "DURAMEN_PLACEMENT_SEED";
 const CASE_VARIABLE: &str = "DURAMEN_PLACEMENT_CASE";
 
 pub fn run() -> Result<()> {
-    if let Some(seed) = support::setting::<u64>(SEED_VARIABLE) {
+    if let Some(seed) = seeds::selected() {
         println!(
             "seed {seed}: {}",
             support::seeded(seed, || steps::play(seed)).with_context(|| format!("seed {seed}"))?
@@ -32,5 +31,5 @@ pub fn run() -> Result<()> {
     runner::for_each(0..count, |number| {
         runner::run_child(CASE_VARIABLE, number).map(|report| println!("{report}"))
     })?;
-    seeds::play(SEED_VARIABLE, support::sample("DURAMEN_PLACEMENT_SEEDS", 1, 8))
+    seeds::play(seeds::count(1, 8))
 }

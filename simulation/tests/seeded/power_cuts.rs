@@ -17,13 +17,10 @@ use duramen_types::BranchName;
 use duramen_wal::sim::SimDisk;
 
 use self::harness::{End, Harness, ROUNDS};
-use crate::{harness, runner, support};
+use crate::{harness, runner, seeds, support};
 
 /// How many rounds follow a recovery.
 const ROUNDS_AFTER_RECOVERY: u64 = 4;
-
-/// If this variable is set, the binary runs only that seed. The runner starts one process per seed.
-const SEED_VARIABLE: &str = "DURAMEN_POWER_CUT_GAME";
 
 pub fn run() -> Result<()> {
     if let Some(cut) = support::setting::<String>("DURAMEN_POWER_CUT") {
@@ -34,12 +31,11 @@ pub fn run() -> Result<()> {
         let (seed, at) = failed.split_once(':').context("DURAMEN_FAILED_SYNC is SEED:OPERATION")?;
         return failed_syncs::again(seed.parse()?, at.parse()?);
     }
-    if let Some(seed) = support::setting(SEED_VARIABLE) {
+    if let Some(seed) = seeds::selected() {
         return play(seed);
     }
-    let seeds: u64 = support::sample("DURAMEN_POWER_CUT_SEEDS", 1, 2);
-    runner::for_each(support::seed_range(seeds), |seed| {
-        println!("{}", runner::run_child(SEED_VARIABLE, seed)?);
+    runner::for_each(support::seed_range(seeds::count(1, 2)), |seed| {
+        println!("{}", seeds::run_child(seed)?);
         Ok(())
     })?;
     if !is_full_tier() {

@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng, SeedableRng};
 
-use crate::support;
+use crate::{seeds, support};
 
 /// How many times the fault settings change while the clients run.
 const ROUNDS: u32 = 8;
@@ -31,17 +31,14 @@ const MAX_ATTEMPTS: u32 = 200;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run() -> Result<()> {
-    let count: u64 = support::sample("DURAMEN_WEATHER_SEEDS", 4, 24);
-    let first: u64 = support::setting("DURAMEN_WEATHER_SEED").unwrap_or(support::seed_range(count).start);
+    let seeds = seeds::selected_or(support::seed_range(seeds::count(4, 24)));
     let mut faults = 0;
-    for seed in first..first.saturating_add(count) {
+    for seed in seeds.clone() {
         let harness = support::seeded(seed, || Harness::new(seed).play());
-        faults += harness.with_context(|| {
-            format!("seed {seed}; again with DURAMEN_WEATHER_SEED={seed} DURAMEN_WEATHER_SEEDS=1")
-        })?;
+        faults += harness.with_context(|| format!("seed {seed}; again with DURAMEN_SIM_SEED={seed}"))?;
     }
-    println!("{count} games from seed {first}: {faults} requests met with a fault");
-    ensure!(faults > 20 * count, "too few faults were injected");
+    println!("seeds {seeds:?}: {faults} requests met with a fault");
+    ensure!(faults > 20 * (seeds.end - seeds.start), "too few faults were injected");
     Ok(())
 }
 

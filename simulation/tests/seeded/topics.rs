@@ -19,16 +19,15 @@ mod site;
 
 use anyhow::{Context as _, Result};
 
-use crate::{runner, seeds, support};
+use crate::{seeds, support};
 
-const SEED_VARIABLE: &str = "DURAMEN_SIM_TOPIC_SEED";
 /// This history loses all disks while the archive lags unevenly, which a small sample may omit.
 const DISK_LOSS_SEED: u64 = 8;
 
 pub fn run() -> Result<()> {
-    let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
-        println!("{}", runner::run_child(SEED_VARIABLE, DISK_LOSS_SEED)?);
-        return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_SIM_TOPICS", 1, 12));
+    let Some(seed) = seeds::selected() else {
+        println!("{}", seeds::run_child(DISK_LOSS_SEED)?);
+        return seeds::play(seeds::count(1, 12));
     };
     let report = support::seeded(seed, || incidents::play(seed));
     let report = report.with_context(|| format!("seed {seed}; run it again with `just sim-topic {seed}`"))?;

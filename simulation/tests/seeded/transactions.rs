@@ -12,11 +12,9 @@ use duramen_failpoint::Tuning;
 
 use crate::{seeds, support};
 
-const SEED_VARIABLE: &str = "DURAMEN_TRANSACTION_SEED";
-
 pub fn run() -> Result<()> {
-    let Some(seed) = support::setting::<u64>(SEED_VARIABLE) else {
-        return seeds::play(SEED_VARIABLE, support::sample("DURAMEN_TRANSACTION_SEEDS", 2, 20));
+    let Some(seed) = seeds::selected() else {
+        return seeds::play(seeds::count(2, 20));
     };
     Tuning::SmallTransactionLimits.turn_on();
     println!(

@@ -18,7 +18,7 @@ const NAME: &str = "orders";
 
 #[test]
 fn instant_restores_equal_copies() -> Result<()> {
-    let seeds = std::env::var("DURAMEN_ORACLE_SEEDS").map_or(Ok(4), |count| count.parse())?;
+    let seeds = std::env::var("DURAMEN_SIM_SEEDS").map_or(Ok(4), |count| count.parse())?;
     for seed in 0..seeds {
         let copied = history(seed, Some(u64::MAX))?;
         for (step, (instant, copy)) in history(seed, None)?.iter().zip(&copied).enumerate() {

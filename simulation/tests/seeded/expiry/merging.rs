@@ -16,10 +16,8 @@ use tokio::time::sleep;
 use super::deployment::{DELETE, Deployment, main, stop};
 use super::model::DAY;
 use super::{deletion, random, scenarios};
-use crate::{rules, runner, support};
+use crate::{rules, runner, seeds, support};
 
-const SEED_VARIABLE: &str = "DURAMEN_MERGING_SEED";
-const RULE_VARIABLE: &str = "DURAMEN_MERGING_WITHOUT";
 const SCENARIOS: u64 = 18;
 /// The safety rules of docs/internals/merging.md that have a switch, each with a seed that fails without it.
 /// `tests/planted-bugs` removes the others.
@@ -35,22 +33,20 @@ pub fn run() -> Result<()> {
     if let Some(days) = support::setting("DURAMEN_MERGING_DAYS") {
         return support::seeded(1, || year::measure(days));
     }
-    if let Some(number) = support::setting::<usize>(RULE_VARIABLE) {
+    if let Some(number) = rules::selected() {
         let (rule, seed) = RULES[number];
         rule.remove();
-        return play(support::setting(SEED_VARIABLE).unwrap_or(seed));
+        return play(seeds::selected().unwrap_or(seed));
     }
-    if let Some(seed) = support::setting(SEED_VARIABLE) {
+    if let Some(seed) = seeds::selected() {
         return play(seed);
     }
     let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
     // Regression seed: a branch leaves a thinned segment before a dropped run, and then reuses that run's offsets.
-    runner::run_child(SEED_VARIABLE, 1957)?;
-    let count: u64 = support::sample("DURAMEN_MERGING_SEEDS", 2, 2 * SCENARIOS);
-    runner::for_each(first..first + count, |seed| {
-        runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
-    })?;
-    rules::check(&RULES, SEED_VARIABLE, RULE_VARIABLE)
+    seeds::run_child(1957)?;
+    let count: u64 = seeds::count(2, 2 * SCENARIOS);
+    runner::for_each(first..first + count, |seed| seeds::run_child(seed).map(|output| println!("{output}")))?;
+    rules::check(&RULES)
 }
 
 fn play(seed: u64) -> Result<()> {

@@ -24,8 +24,6 @@ use super::deployment::{Deployment, main, stop};
 use super::model::DAY;
 use crate::{rules, seeds, support};
 
-const SEED_VARIABLE: &str = "DURAMEN_REFERENCE_SEED";
-const RULE_VARIABLE: &str = "DURAMEN_REFERENCE_WITHOUT";
 /// The safety rules of docs/internals/expiry.md that have a switch, each with a seed that fails without it.
 /// `tests/planted-bugs` removes the others.
 const RULES: [(Rule, u64); 2] = [(Rule::ThinReferences, 10), (Rule::ConfirmHorizon, 13)];
@@ -35,11 +33,11 @@ const WINDOW: Duration = DAY.saturating_mul(10);
 const ROUNDS: u32 = 31;
 
 pub fn run() -> Result<()> {
-    let without = support::setting::<usize>(RULE_VARIABLE).map(|number| RULES[number]);
+    let without = rules::selected().map(|number| RULES[number]);
     if let Some((rule, _)) = without {
         rule.remove();
     }
-    if let Some(seed) = support::setting(SEED_VARIABLE).or(without.map(|(_, seed)| seed)) {
+    if let Some(seed) = seeds::selected().or(without.map(|(_, seed)| seed)) {
         // The first failpoint creates a hash map. On the seeded thread, that would change the history, unless a rule was removed before.
         Tuning::SmallImages.turn_on();
         if seed.is_multiple_of(4) {
@@ -47,8 +45,8 @@ pub fn run() -> Result<()> {
         }
         return support::seeded(seed, || play(seed)).with_context(|| format!("seed {seed}"));
     }
-    seeds::play(SEED_VARIABLE, support::sample("DURAMEN_REFERENCE_SEEDS", 2, 16))?;
-    rules::check(&RULES, SEED_VARIABLE, RULE_VARIABLE)
+    seeds::play(seeds::count(2, 16))?;
+    rules::check(&RULES)
 }
 
 fn play(seed: u64) -> Result<()> {
