@@ -86,7 +86,10 @@ where
             }
             match &target {
                 Some(target) => map.serialize_entry("target", target)?,
-                None => map.serialize_entry("target", event.metadata().target())?,
+                None => map.serialize_entry(
+                    "target",
+                    &crate::moved_targets::public_target(event.metadata().target()),
+                )?,
             }
             map.end()
         };
