@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use duramen_scram::Proof;
+use duramen_streams::access_control::{
+    Admission, CallPermit, Caller, Entrance, Entry, Invalid, Limit, Presented, Right, Token,
+};
 use duramen_types::TenantName;
 use duramen_types::access::is_reserved;
 
-use crate::access_control::{
-    Admission, CallPermit, Caller, Entrance, Entry, Invalid, Limit, Presented, Right, Token,
-};
 use crate::node::Node;
 
 pub use self::records::Session;

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use duramen_api::status::{Check, Condition, DiskStatus, Health, ShardStatus, Status};
 use duramen_config::tls::Certificate;
+use duramen_shards::archiving::ArchiveTask;
+use duramen_shards::cluster::Cluster;
+use duramen_shards::corruption::Corruption;
+use duramen_shards::local::LocalNode;
+use duramen_streams::access_control::Access;
+use duramen_streams::topics::lookup::Directory;
+use duramen_streams::topics::reconciler::awaiting_adoption;
 use duramen_types::Index;
 use parking_lot::Mutex;
 
 use self::probe::Probe;
-use crate::access_control::Access;
-use crate::archiving::ArchiveTask;
-use crate::cluster::Cluster;
-use crate::corruption::Corruption;
-use crate::local::LocalNode;
-use crate::topics::lookup::Directory;
-use crate::topics::reconciler::awaiting_adoption;
 
 /// Archiving further behind than this many times the segment age makes a node degraded.
 const LAG_FACTOR: u32 = 5;

@@ -1,151 +1,20 @@
 //! Kafka's semantics without its wire format: producing, fetching and consumer groups (ADR 32).
 //!
 //! A connection opens a [`Session`] from its `Guard`, and makes each request through a [`Client`]. The server only translates.
-//!
-//! | Module | Job |
-//! | --- | --- |
-//! | `maintenance` | the periodic jobs |
-//! | `connection` | a connection's state, and the context of a request |
-//! | `quirks` | the table of workarounds that only some clients get |
-//! | `group_admin` | listing, resetting and deleting groups through the native interfaces |
-//! | `member_requests`, `offset_fetch` | the group requests that depend on the client's connection |
-//! | `offsets` | committed offsets, which are cursors |
-//! | `coordinator`, `any_group` | group membership: its storage and timers |
-//! | `group`, `consumer_group`, `topic_matcher` | the rules of the classic protocol, and those of KIP-848 |
-//! | `subscriptions`, `position_reset`, `epoch_echo`, `commit_epochs`, `restart_watch` | making consumers forget or check their positions after a restore |
-//! | `produce`, `sequence_gate`, `fetch`, `list_offsets`, `sizes` | records |
-//! | `transactions` | their coordinators and markers |
-//! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
-mod any_group;
-pub(crate) mod commit_epochs;
-pub(crate) mod connection;
-mod consumer_group;
-pub(crate) mod coordinator;
-mod epoch_echo;
-pub(crate) mod fetch;
-pub(crate) mod group;
-mod group_admin;
-pub(crate) mod list_offsets;
-pub(crate) mod maintenance;
-pub(crate) mod member_requests;
-pub(crate) mod metadata;
-mod misdirection;
-pub(crate) mod offset_fetch;
-pub(crate) mod offsets;
-pub(crate) mod pattern;
-mod position_reset;
-pub(crate) mod produce;
-mod quirks;
-pub(crate) mod restart_watch;
-pub(crate) mod sequence_gate;
-pub(crate) mod sizes;
-pub(crate) mod subscriptions;
-mod topic_matcher;
-pub(crate) mod transactions;
-
-use std::sync::Arc;
-
-use duramen_config::Config;
-
-pub use self::connection::TopicPartition;
-pub use self::consumer_group::{ConsumerGroupDescription, ConsumerHeartbeat, HeartbeatReply};
-pub use self::coordinator::GroupSummary;
-pub use self::fetch::{FetchLimits, FetchPosition, FetchSession, Fetched, FetchedPartition};
-pub use self::group::{Assigned, GroupState, JoinOutcome, JoinRequest, Joined, MemberRef, SyncRequest};
-pub use self::group_admin::{
-    GroupDescription, GroupInfo, GroupList, GroupQuery, GroupReset, MemberInfo, OffsetChange,
-    PartitionOffset, ResetRequest, ResetTarget,
+pub use duramen_kafka::{
+    Acks, Assigned, Broker, ClusterMetadata, ConsumerGroupDescription, ConsumerHeartbeat, FetchLimits,
+    FetchPosition, FetchSession, Fetched, FetchedOffset, FetchedPartition, FoundOffset, GroupDescription,
+    GroupInfo, GroupList, GroupQuery, GroupReset, GroupState, GroupSummary, HeartbeatReply, Isolation,
+    JoinOutcome, JoinRequest, Joined, Listener, LogDirectory, MemberInfo, MemberRef, OffsetChange,
+    OffsetCommit, OffsetQuery, PartitionMetadata, PartitionOffset, Produced, ProducerInfo, ProducerRef,
+    Protocol, ResetRequest, ResetTarget, SyncRequest, TopicMetadata, TopicPartition, TransactionInfo,
+    TransactionList, TransactionPartition,
 };
-pub use self::list_offsets::{FoundOffset, OffsetQuery};
-pub use self::metadata::{Broker, ClusterMetadata, Listener, PartitionMetadata, TopicMetadata};
-pub use self::offsets::{FetchedOffset, OffsetCommit};
-pub use self::produce::{Acks, Produced};
 #[doc(hidden)]
-pub use self::quirks::{Quirk, Quirks};
-pub use self::sizes::LogDirectory;
-pub use self::transactions::listing::{ProducerInfo, TransactionInfo, TransactionList, TransactionPartition};
-pub use self::transactions::{Isolation, ProducerRef, Protocol};
-// Only the released paths of these items are here. No module below this one uses the guard.
-pub use crate::guard::kafka::{Client, Session};
-pub use crate::topics::{
+pub use duramen_kafka::{Quirk, Quirks};
+pub use duramen_streams::topics::{
     ErrorCode, KafkaError, KafkaResult, NewTopic, Setting, SettingChange, SettingType, TopicChange, TopicInfo,
 };
 
-use crate::append::Appends;
-use crate::read::Reads;
-use crate::topics::Topics;
-use crate::topics::lookup::Directory;
-use crate::topics::past::PastViews;
-
-/// The components behind the Kafka protocol.
-#[derive(Debug)]
-pub(crate) struct Kafka {
-    pub(crate) directory: Arc<Directory>,
-    reads: Arc<Reads>,
-    pub(crate) past: Arc<PastViews>,
-    pub(crate) topics: Arc<Topics>,
-    pub(crate) producing: produce::Producing,
-    pub(crate) fetching: fetch::Fetching,
-    pub(crate) coordinator: Arc<coordinator::Coordinator>,
-    pub(crate) offsets: Arc<offsets::GroupOffsets>,
-    pub(crate) transactions: transactions::Transactions,
-    pub(crate) matcher: topic_matcher::TopicMatcher,
-    pub(crate) admin: group_admin::GroupAdmin,
-    pub(crate) restart_watch: restart_watch::RestartWatch,
-}
-
-impl Kafka {
-    pub(crate) fn new(
-        topics: Arc<Topics>,
-        appends: Arc<Appends>,
-        reads: Arc<Reads>,
-        config: &Config,
-    ) -> Self {
-        let directory = topics.directory.clone();
-        let coordinator = Arc::new(coordinator::Coordinator::new(directory.clone(), config));
-        let past = Arc::new(PastViews::new(directory.local.clone(), reads.clone()));
-        let offsets = Arc::new(offsets::GroupOffsets::new(
-            directory.clone(),
-            coordinator.clone(),
-            config.kafka.offsets_retention,
-        ));
-        let coordinators = Arc::new(group_admin::Coordinators {
-            directory: directory.clone(),
-            coordinator: coordinator.clone(),
-            offsets: offsets.clone(),
-        });
-        Self {
-            admin: group_admin::GroupAdmin {
-                directory: directory.clone(),
-                reads: reads.clone(),
-                past: past.clone(),
-                coordinators,
-            },
-            past,
-            matcher: topic_matcher::TopicMatcher::new(directory.clone()),
-            transactions: transactions::Transactions::new(
-                directory.clone(),
-                config.kafka.transaction_max_timeout,
-            ),
-            topics,
-            producing: produce::Producing::new(directory.clone(), appends),
-            fetching: fetch::Fetching::new(
-                directory.clone(),
-                reads.clone(),
-                usize::try_from(config.archive.read_ahead.as_u64()).unwrap_or(usize::MAX),
-            ),
-            reads,
-            offsets,
-            restart_watch: restart_watch::RestartWatch::new(directory.local.clone(), coordinator.clone()),
-            coordinator,
-            directory,
-        }
-    }
-
-    pub(crate) fn register_calls(&self) {
-        crate::topics::excerpts::register_calls(&self.directory);
-        offsets::register_calls(&self.directory);
-        self.transactions.register_calls();
-    }
-}
+pub use crate::guard::kafka::{Client, Session};

@@ -6,7 +6,18 @@ mod describe;
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_shards::catalog::Catalog;
+use duramen_shards::cluster::Cluster;
+use duramen_shards::errors::reject_system_stream;
+use duramen_shards::local::LocalNode;
+use duramen_shards::query::stream::TopicOf;
 use duramen_state::Selection;
+use duramen_streams::access_control::Access;
+use duramen_streams::append::Appends;
+use duramen_streams::read::Reads;
+use duramen_streams::topics::lookup::Directory;
+use duramen_streams::topics::reconciler::{finish_deletion, reconcile};
+use duramen_streams::topics::settings;
 use duramen_types::kafka::{GroupId, KafkaOp, TopicConfig};
 use duramen_types::mirror::{CursorUpdate, MirrorName, MirrorOp, PartitionSync, StatusStep, Step, TopicStep};
 use duramen_types::{ControlOp, HybridTime, ShardId, StreamName, TenantName};
@@ -14,17 +25,6 @@ use futures::future::try_join_all;
 
 pub(crate) use self::append::append;
 pub(crate) use self::describe::{describe_mirrors, describe_topics};
-use crate::access_control::Access;
-use crate::append::Appends;
-use crate::catalog::Catalog;
-use crate::cluster::Cluster;
-use crate::errors::reject_system_stream;
-use crate::local::LocalNode;
-use crate::query::stream::TopicOf;
-use crate::read::Reads;
-use crate::topics::lookup::Directory;
-use crate::topics::reconciler::{finish_deletion, reconcile};
-use crate::topics::settings;
 
 /// The components that the requests of mirrors use.
 #[derive(Clone, Copy)]

@@ -11,30 +11,30 @@ use std::time::Duration;
 use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamRef};
 use duramen_config::Config;
 use duramen_config::tls::Certificate;
+use duramen_kafka::Kafka;
 use duramen_replication::time::HybridClock;
+use duramen_shards::catalog::Catalog;
+use duramen_shards::cluster::Cluster;
+use duramen_shards::local::LocalNode;
+use duramen_shards::tasks::Tasks;
+use duramen_stream_restore::StreamRestores;
+use duramen_streams::access_control::Access;
+use duramen_streams::activity::ActivityCounter;
+use duramen_streams::append::{Appends, PendingAppend};
+use duramen_streams::certificates;
+use duramen_streams::cursors::Cursors;
+use duramen_streams::decoding::Decoding;
+use duramen_streams::finalize::Finalizer;
+use duramen_streams::read::{ReadSession, Reads, ViewRequest};
+use duramen_streams::search::Searches;
+use duramen_streams::topics::Topics;
 use duramen_telemetry::Metrics;
 use duramen_types::{Acknowledgement, HybridTime};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::access_control::Access;
-use crate::activity::ActivityCounter;
-use crate::append::{Appends, PendingAppend};
-use crate::catalog::Catalog;
-use crate::certificates;
-use crate::cluster::Cluster;
-use crate::cursors::Cursors;
-use crate::decoding::Decoding;
-use crate::finalize::Finalizer;
 use crate::health::Monitor;
-use crate::kafka::Kafka;
-use crate::local::LocalNode;
 use crate::mirror::Mirroring;
-use crate::read::{ReadSession, Reads, ViewRequest};
-use crate::search::Searches;
-use crate::stream_restore::StreamRestores;
-use crate::tasks::Tasks;
-use crate::topics::Topics;
 
 /// A running node. Cheap to clone; all clones are the same node.
 #[derive(Debug, Clone)]

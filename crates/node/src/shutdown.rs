@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use duramen_replication::shard::blocked;
+use duramen_shards::archiving::ArchiveTask;
+use duramen_shards::failure::Failure;
+use duramen_shards::tasks::TaskError;
 use futures::future::{BoxFuture, try_join_all};
 
-use crate::archiving::ArchiveTask;
-use crate::failure::Failure;
 use crate::node::Node;
 use crate::startup::StartError;
-use crate::tasks::TaskError;
 
 /// How often the node checks for a failure.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -16,10 +16,20 @@ use std::time::Duration;
 
 use duramen_config::tls::Certificate;
 use duramen_config::{self as config, Config};
+use duramen_kafka::restart_watch;
 use duramen_replication::index::page_cache;
 use duramen_replication::peers::{Network, Port, Tcp};
 use duramen_replication::shard::{ArchivedEntries, DiskSpace, Shard, ShardContext, blocked};
 use duramen_replication::time::{Age, HybridClock};
+use duramen_shards::archiving::{self, ArchiveTask};
+use duramen_shards::environment::Environment;
+use duramen_shards::errors::is_full;
+use duramen_shards::history::CurrentHistory;
+use duramen_shards::local::{LocalNode, Settings};
+use duramen_shards::pin::LevelPin;
+use duramen_shards::shard_map::ShardMap;
+use duramen_shards::tasks::Tasks;
+use duramen_streams::access_control::TokenStore;
 use duramen_telemetry::Metrics;
 use duramen_types::batch::Limits;
 use duramen_types::{
@@ -35,17 +45,7 @@ pub use self::error::StartError;
 use self::rejection::Rejection;
 pub use self::status::StartupStatus;
 use self::storage::{Opener, PeerPort, Storage};
-use crate::access_control::TokenStore;
-use crate::archiving::{self, ArchiveTask};
-use crate::environment::Environment;
-use crate::errors::is_full;
-use crate::history::CurrentHistory;
-use crate::kafka::restart_watch;
-use crate::local::{LocalNode, Settings};
 use crate::node::Node;
-use crate::pin::LevelPin;
-use crate::shard_map::ShardMap;
-use crate::tasks::Tasks;
 
 /// The size of the cache for index files.
 const INDEX_CACHE_BYTES: usize = 32 << 20;
@@ -381,10 +381,10 @@ fn wal_options(config: &config::Wal, node: NodeId, metrics: Arc<Metrics>) -> Wal
 mod tests {
     use std::path::Path;
 
+    use duramen_shards::failure::Failure;
     use duramen_wal::sim::SimDisk;
 
     use super::*;
-    use crate::failure::Failure;
 
     async fn node() -> Node {
         node_on(&SimDisk::new(1)).await

@@ -143,7 +143,7 @@ fn log_lines_have_the_fields_that_documented_queries_use() -> Result<()> {
 
 #[test]
 fn metric_filter_messages_exist_in_the_source() {
-    let source = text("service/src/cli.rs") + &text("crates/node/src/failure.rs");
+    let source = text("service/src/cli.rs") + &text("crates/shards/src/failure.rs");
     let monitoring = text("terraform/modules/monitoring/main.tf");
     let patterns: Vec<_> = monitoring.lines().filter_map(|line| line.split("pattern = \"").nth(1)).collect();
     assert_eq!(patterns.len(), 2, "{patterns:?}");

@@ -1,4 +1,4 @@
-//! Checks the order of the node's modules, which the table in its `lib.rs` states.
+//! Checks the order of the modules in the node's crates, which the table in each `lib.rs` states. The compiler orders the crates.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,18 +61,23 @@ fn source_files(directory: &Path) -> Result<Vec<PathBuf>> {
 
 #[test]
 fn node_modules_import_only_lower_layers() -> Result<()> {
-    let root = workspace().join("crates/node/src");
+    ["node", "streams", "shards"].into_iter().try_for_each(check_order)
+}
+
+fn check_order(name: &str) -> Result<()> {
+    let root = workspace().join(format!("crates/{name}/src"));
     let lib = fs::read_to_string(root.join("lib.rs"))?;
     let rows = rows(&lib);
     let mut upward = Vec::new();
     for path in source_files(&root)? {
         let file = path.strip_prefix(&root)?.to_string_lossy().into_owned();
         let module = words(&file).next().unwrap_or_default();
-        if ["lib", "golden_requests"].contains(&module) || words(&file).any(|word| word == "tests") {
+        if module == "lib" || words(&file).any(|word| word == "tests") {
             continue;
         }
-        let own =
-            rows.get(module).with_context(|| format!("add the module {module} to the table in lib.rs"))?;
+        let own = rows
+            .get(module)
+            .with_context(|| format!("add the module {module} to the table in the lib.rs of {name}"))?;
         let source = fs::read_to_string(&path)?;
         let higher = imports(&source).into_iter().filter(|name| rows.get(name).is_some_and(|row| row < own));
         upward.extend(higher.map(|name| format!("{file} imports {name}")));

@@ -7,12 +7,12 @@ use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
 use duramen_api::{ArchiveBranch, ClusterErasure, Code, Encryption, Error, Recovery, Result};
+use duramen_shards::cluster::{PlacementChange, erasure};
+use duramen_streams::access_control::{LimitChange, NewToken};
 use duramen_types::{FeatureLevel, TenantName, TokenName};
 use serde_json::{Value, json};
 
 use super::{Entry, Guard, Limit, Right, named};
-use crate::access_control::{LimitChange, NewToken};
-use crate::cluster::{PlacementChange, erasure};
 
 impl Guard {
     /// Whether the caller may see more of the node's health than its condition.
@@ -94,14 +94,7 @@ impl Guard {
     }
 
     pub async fn change_placement(&self, change: PlacementChange, dry_run: bool) -> Result<PlacementStatus> {
-        let (action, to) = match change {
-            PlacementChange::SetReplicas(factor) => ("set_replicas", Some(factor.into())),
-            PlacementChange::Drain(node) => ("drain_node", Some(node)),
-            PlacementChange::DrainZone(node) => ("drain_zone", Some(node)),
-            PlacementChange::CancelDrain(node) => ("cancel_drain", Some(node)),
-            PlacementChange::PauseMoves(time) => ("pause_moves", Some(time.as_secs())),
-            PlacementChange::RebalanceByLoad => ("rebalance", None),
-        };
+        let (action, to) = change.audited_action();
         let entry = Entry { to, detail: dry_run.then(|| "dry_run=true".to_owned()), ..Entry::of(action) };
         self.administer(entry, self.node().change_placement(change, dry_run)).await
     }

@@ -90,7 +90,7 @@ impl Guard {
                 && !is_reserved(tenant, name)
         });
         streams.dedup_by(|one, other| one.stream == other.stream);
-        Ok(crate::catalog::page(streams, limit))
+        Ok(duramen_shards::catalog::page(streams, limit))
     }
 
     pub async fn configure_stream(&self, stream: &StreamRef, patch: StreamConfigPatch) -> Result<StreamInfo> {

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use duramen_api::{Code, Error, Result, StreamRef};
-use duramen_replication::time::rfc3339;
+use duramen_kafka::{GroupDescription, GroupList, GroupQuery, GroupReset, ResetRequest};
+use duramen_shards::call::attended;
 use duramen_types::kafka::GroupId;
 use duramen_types::{StreamName, TenantName};
 use futures::future::BoxFuture;
 
 use super::Right::{Admin, Read};
 use super::{Entry, Guard};
-use crate::call::attended;
-use crate::kafka::{GroupDescription, GroupList, GroupQuery, GroupReset, ResetRequest, ResetTarget};
 
 impl Guard {
     /// Lists the groups of one topic, or all whose topics the token covers.
@@ -59,13 +58,7 @@ impl Guard {
                 self.count_operation(Some(&id.tenant))?;
                 return reset.await;
             }
-            let to = match request.to {
-                ResetTarget::Start => "to=start".to_owned(),
-                ResetTarget::End => "to=end".to_owned(),
-                ResetTarget::Time(time) => format!("to_time={}", rfc3339(time)),
-                ResetTarget::Timestamp(time) => format!("to_timestamp={}", rfc3339(time)),
-                ResetTarget::AsOf(time) => format!("as_of={}", rfc3339(time)),
-            };
+            let to = request.to.describe();
             let detail = |GroupReset { partitions, replayed_records, skipped_records, .. }: &GroupReset| {
                 let mut topics = Vec::from_iter(partitions.iter().map(|change| change.topic.as_str()));
                 topics.dedup();

@@ -10,18 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_kafka::connection::{Connection, Requester};
+use duramen_kafka::sequence_gate::SequenceGate;
+use duramen_kafka::transactions::Confirmations;
+use duramen_kafka::{Kafka, Listener, TopicPartition};
+use duramen_streams::access_control::Throttle;
+use duramen_streams::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
+use duramen_streams::topics::past::{View, requested_time};
+use duramen_streams::topics::{ErrorCode, KafkaError, KafkaResult};
 use duramen_types::{FeatureLevel, HybridTime, StreamName, TenantName};
 use parking_lot::Mutex;
 
 use super::Right::{Admin, Append, Read};
 use super::{Action, Entry, Guard, Limit, Right, Token};
-use crate::access_control::Throttle;
-use crate::kafka::connection::{Connection, Requester};
-use crate::kafka::sequence_gate::SequenceGate;
-use crate::kafka::transactions::Confirmations;
-use crate::kafka::{ErrorCode, Kafka, KafkaError, KafkaResult, Listener, TopicPartition};
-use crate::topics::lookup::{Items, OFFSETS_TOPIC, Partition};
-use crate::topics::past::{View, requested_time};
 
 /// The rights of which any one allows a client to see that a topic exists.
 const ANY_RIGHT: &[Right] = &[Read, Append, Admin];

@@ -1,16 +1,16 @@
 //! Appends and reads.
 
 use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamRef};
+use duramen_streams::access_control::LIMIT_POLL_INTERVAL;
+use duramen_streams::access_control::Throttle;
+use duramen_streams::append::PendingAppend;
+use duramen_streams::read::trace::ReadTrace;
+use duramen_streams::read::{ReadSession, ViewRequest};
 use duramen_telemetry::traced_step;
 use duramen_types::{ProducerId, TenantName};
 use tracing::Instrument as _;
 
 use super::{Guard, Limit, Right, named};
-use crate::access_control::LIMIT_POLL_INTERVAL;
-use crate::access_control::Throttle;
-use crate::append::PendingAppend;
-use crate::read::trace::ReadTrace;
-use crate::read::{ReadSession, ViewRequest};
 
 /// The minimum size for which an append is charged. A smaller one costs the node about as much.
 pub(super) const MIN_CHARGED_BYTES: u64 = 1 << 10;

@@ -4,13 +4,13 @@ use duramen_api::{
     Code, Error, RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore,
     TenantRestorePage, TenantRestoreRequest, Timeline, TopicRestorePlan,
 };
+use duramen_stream_restore::{audit_detail, restore_tenant};
 use duramen_types::access::is_reserved;
 use duramen_types::{Offset, StreamId, StreamName, TenantName};
 use futures::future::BoxFuture;
 
 use super::Right::{Admin, Append, Read};
 use super::{Entry, Guard, Token};
-use crate::stream_restore::{audit_detail, restore_tenant};
 
 impl Guard {
     /// A restore exposes old records and replaces current ones, so it needs both `read` and `admin`, on both names.

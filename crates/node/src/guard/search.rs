@@ -7,13 +7,13 @@ use bytes::Bytes;
 use duramen_api::{
     Activity, DecodedRecord, NewestRecords, Result, SearchPage, SearchRequest, StreamRef, TopicPosition,
 };
+use duramen_shards::call::attended;
+use duramen_streams::access_control::Throttle;
 use duramen_types::batch::Record;
 use duramen_types::{HybridTime, StreamName, TenantName};
 use futures::future::BoxFuture;
 
 use super::{Guard, Limit, Right};
-use crate::access_control::Throttle;
-use crate::call::attended;
 
 impl Guard {
     /// Returns the next matches in all partitions of a topic, with the earliest one first.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use duramen_api::{PartitionCompaction, Result, StreamRef, TopicDescription};
+use duramen_streams::topics::{NewTopic, SettingChange, TopicChange};
 use duramen_types::{HybridTime, StreamConfig};
 
 use super::Right::{Admin, Append, Read};
 use super::{Entry, Guard, Token};
-use crate::topics::{NewTopic, SettingChange, TopicChange};
 
 impl Guard {
     /// Without `partitions`, the topic gets `kafka.default_partitions`. The Kafka settings take precedence over `config`.

@@ -1,13 +1,13 @@
 //! Open transactions in the native interfaces. A token must cover all of a transaction's topics.
 
 use duramen_api::{Code, Error, Result};
+use duramen_kafka::transactions::listing;
+use duramen_kafka::{TransactionInfo, TransactionList};
 use duramen_types::TenantName;
 use futures::future::BoxFuture;
 
 use super::Right::{Admin, Read};
 use super::{Entry, Guard};
-use crate::kafka::transactions::listing;
-use crate::kafka::{TransactionInfo, TransactionList};
 
 impl Guard {
     /// Lists at most `limit` open transactions whose ids sort after `after`.
@@ -22,11 +22,7 @@ impl Guard {
             self.count_call(&tenant)?;
             let mut transactions = self.transactional_ids(&tenant).await?;
             transactions.retain(|listed| listed.started.is_some() && listed.transactional_id > after);
-            let has_more = transactions.len() > limit;
-            transactions.truncate(limit);
-            let next_page =
-                transactions.last().filter(|_| has_more).map(|last| last.transactional_id.clone());
-            Ok(TransactionList { transactions, next_page })
+            Ok(TransactionList::first_page(transactions, limit))
         })
     }
 

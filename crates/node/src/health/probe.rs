@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::status::{Check, Condition};
+use duramen_shards::errors::is_full;
+use duramen_shards::local::LocalNode;
 use duramen_wal::{Disk, durable};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::timed;
-use crate::errors::is_full;
-use crate::local::LocalNode;
 
 /// How long a result is reused. Each probe costs the WAL's disk two fsyncs.
 const MAX_RESULT_AGE: Duration = Duration::from_secs(1);

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use duramen_api::{MirrorList, Result, TopicFilter};
+use duramen_shards::cluster::StateRef;
+use duramen_shards::shard_map::ShardRef;
 use duramen_state::{Selection, ShardState, Stream};
+use duramen_streams::topics::settings;
 use duramen_types::kafka::CommittedOffset;
 use duramen_types::mirror::{CursorCopy, PartitionCopy, TopicCopy};
 use duramen_types::{HybridTime, StreamId, StreamName, TenantName};
 use futures::future::try_join_all;
 
 use super::Mirroring;
-use crate::cluster::StateRef;
-use crate::shard_map::ShardRef;
-use crate::topics::settings;
 
 async fn state_of(
     node: Mirroring<'_>,

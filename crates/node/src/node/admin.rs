@@ -7,14 +7,14 @@ use duramen_api::placement::{ClusterRecovery, PlacementStatus};
 use duramen_api::status::{
     AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Finalization, Health, Status, WindowStatus,
 };
+use duramen_kafka::transactions::lost_markers;
 use duramen_replication::peers::Levels;
+use duramen_shards::cluster::{PlacementChange, Position, Recovery, Repaired};
+use duramen_streams::topics::repair;
 use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::Node;
-use crate::cluster::{PlacementChange, Position, Recovery, Repaired};
-use crate::kafka::transactions::lost_markers;
-use crate::topics::repair;
 
 impl Node {
     /// Removes a node from the cluster permanently. Its number is never used again.

@@ -4,11 +4,11 @@ use duramen_api::{
     RestorePlan, RestoreRequest, Result, StreamEvents, StreamRef, StreamRestore, TenantRestorePage,
     TenantRestoreRequest, TopicRestorePlan,
 };
+use duramen_stream_restore::restore_tenant;
 use duramen_types::{StreamId, TenantName};
 use futures::future::BoxFuture;
 
 use super::Node;
-use crate::stream_restore::restore_tenant;
 
 impl Node {
     /// Starts to restore a stream, and returns the plan. The cluster finishes the restore in the background.

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::{Code, Error, Result, StreamRef, TopicDescription};
+use duramen_shards::catalog::{DescribePartition, PartitionInfo};
+use duramen_shards::cluster::{StateRef, TopicStates, select_stream, select_topic};
+use duramen_shards::errors::{missing_at, require_topic_name, unknown_stream};
+use duramen_shards::query::StreamQuery as _;
+use duramen_shards::query::topic::{DefinitionOf, TopicSummary};
 use duramen_state::ShardState;
+use duramen_streams::topics::lookup::Partition;
+use duramen_streams::topics::{NewTopic, TopicChange};
 use duramen_types::HybridTime;
 use futures::TryFutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 
 use super::Node;
-use crate::catalog::{DescribePartition, PartitionInfo};
-use crate::cluster::{StateRef, TopicStates, select_stream, select_topic};
-use crate::errors::{missing_at, require_topic_name, unknown_stream};
-use crate::query::StreamQuery as _;
-use crate::query::topic::{DefinitionOf, TopicSummary};
-use crate::topics::lookup::Partition;
-use crate::topics::{NewTopic, TopicChange};
 
 impl Node {
     pub(crate) fn create_topic<'a>(

@@ -9,6 +9,7 @@ use duramen_archive::{
 use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
 use duramen_replication::shard::{Checkpoint, ShardContext, seed};
+use duramen_shards::archiving;
 use duramen_state::ShardState;
 use duramen_text::when;
 use duramen_tiering::maintenance::host_new_archive;
@@ -19,7 +20,6 @@ use tokio::sync::oneshot;
 
 use super::StartError;
 use super::rejection::Rejection;
-use crate::archiving;
 
 /// The archive that a starting node is bound to.
 pub(super) struct Binding {

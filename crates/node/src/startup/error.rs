@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use duramen_config::Config;
 use duramen_replication::peers::REPLACE_ADVICE;
 use duramen_replication::shard::{describe_corruption, is_corruption};
+use duramen_shards::archiving;
+use duramen_shards::errors::{describe_wal_error, is_full};
 use duramen_types::BranchName;
 use duramen_wal::{Disk, datadir};
-
-use crate::archiving;
-use crate::errors::{describe_wal_error, is_full};
 
 /// Why a node could not start. No existing data is lost.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +80,7 @@ impl StartError {
                 matches!(error, datadir::Error::Foreign { .. } | datadir::Error::Shards { .. })
             }
             Self::Log(error) => matches!(error, duramen_wal::Error::Foreign { .. }),
-            Self::Archive(error) | Self::Claim(crate::archiving::ClaimError::Archive(error))
+            Self::Archive(error) | Self::Claim(duramen_shards::archiving::ClaimError::Archive(error))
                 if error.access_problem().is_some() =>
             {
                 false
@@ -124,8 +123,8 @@ impl StartError {
                          separate copy, create a branch for it with `duramen-restore branch`. If no node \
                          is left, rebuild the data directory with `duramen-restore hydrate --to {} \
                          --latest --archive {}`",
-                        crate::shell::quoted(&dir.display().to_string()),
-                        crate::shell::archive(config.archive.url.as_deref().unwrap_or_default())
+                        duramen_shards::shell::quoted(&dir.display().to_string()),
+                        duramen_shards::shell::archive(config.archive.url.as_deref().unwrap_or_default())
                     ))
                 }
                 Self::Log(error @ duramen_wal::Error::Io { action: "read", .. }) => {

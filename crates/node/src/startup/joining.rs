@@ -10,6 +10,8 @@ use std::time::Duration;
 use duramen_archive::{Error as ArchiveError, Identity, Owner, Store};
 use duramen_config::Config;
 use duramen_replication::peers::{self, Hello, Message, PeerStatus, ReplicaId, RpcError, Transport};
+use duramen_shards::archiving;
+use duramen_shards::cluster::join_addresses;
 use duramen_types::{Clock, FeatureLevel};
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NodeDescription};
 use futures::stream::FuturesUnordered;
@@ -18,8 +20,6 @@ use futures::{Stream, StreamExt as _};
 use super::StartError;
 use super::rejection::{Mismatch, Rejection};
 use super::storage::Opener;
-use crate::archiving;
-use crate::cluster::join_addresses;
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(2);

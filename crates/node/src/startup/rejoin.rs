@@ -14,13 +14,13 @@ use duramen_replication::peers::{
 };
 use duramen_replication::shard::commit_tick_at;
 use duramen_replication::time::HybridClock;
+use duramen_shards::cluster::{STATUS_TIMEOUT, is_removal, join_addresses, known_peers, store_fence};
 use duramen_types::{FeatureLevel, ShardId};
 use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
 use super::rejection::Rejection;
 use super::{StartError, StartupStatus};
-use crate::cluster::{STATUS_TIMEOUT, is_removal, join_addresses, known_peers, store_fence};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a leader may take to commit a tick, in addition to a lease.

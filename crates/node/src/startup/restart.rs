@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_replication::shard::Shard;
+use duramen_shards::catalog::Catalog;
+use duramen_shards::local::LocalNode;
 use duramen_types::ControlOp;
 use futures::future::join_all;
-
-use crate::catalog::Catalog;
-use crate::local::LocalNode;
 
 /// An epoch needs less free space than an append, so a short interval lets it begin about as soon as appends can.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);

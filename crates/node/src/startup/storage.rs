@@ -12,6 +12,7 @@ use duramen_replication::peers::{
 };
 use duramen_replication::shard::{ArchivedEntries, EntryReader, check_member_replica};
 use duramen_replication::time::HybridClock;
+use duramen_shards::cluster::{StoredRoster, VoterTarget, has_had_peers, join_addresses, stored_identity};
 use duramen_telemetry::Metrics;
 use duramen_types::{Clock, ClusterId, FeatureLevel, Index, SegmentId, ShardId};
 use duramen_wal::datadir::{self, DataDir, NODE, NodeDescription};
@@ -20,7 +21,6 @@ use duramen_wal::{SyncMarkPolicy, Wal};
 use super::binding::{Binding, bind};
 use super::rejoin::Quarantine;
 use super::{StartError, StartupStatus, joining, wal_options};
-use crate::cluster::{StoredRoster, VoterTarget, has_had_peers, join_addresses, stored_identity};
 
 /// What a start needs to open the node's storage.
 pub(super) struct Opener<'a> {

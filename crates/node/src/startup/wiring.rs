@@ -5,9 +5,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_config::{Config, Patterns, Replicas};
+use duramen_kafka::{Kafka, maintenance};
 use duramen_replication::peers::{Peers, Port};
 use duramen_replication::shard::{Job, NotProposed, Waiter};
 use duramen_replication::time::Age;
+use duramen_shards::catalog::Catalog;
+use duramen_shards::cluster::{
+    Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget, join_addresses,
+};
+use duramen_shards::corruption::Corruption;
+use duramen_shards::local::LocalNode;
+use duramen_shards::pin::LevelPin;
+use duramen_shards::query::meta::HasTenant;
+use duramen_shards::tasks::Tasks;
+use duramen_stream_restore::{Scheduler, StreamRestores};
+use duramen_streams::access_control::{Access, TokenStore};
+use duramen_streams::activity::ActivityCounter;
+use duramen_streams::append::Appends;
+use duramen_streams::compaction;
+use duramen_streams::cursors::Cursors;
+use duramen_streams::decoding::Decoding;
+use duramen_streams::finalize::Finalizer;
+use duramen_streams::gauges::Gauges;
+use duramen_streams::read::Reads;
+use duramen_streams::reserved_streams::ReservedStreams;
+use duramen_streams::retention::Retention;
+use duramen_streams::search::Searches;
+use duramen_streams::topics::lookup::Directory;
+use duramen_streams::topics::{self, Topics};
 use duramen_telemetry::ShownCursors;
 use futures::FutureExt as _;
 
@@ -17,31 +42,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::rejection::Rejection;
 use super::{StartError, restart};
-use crate::access_control::{Access, TokenStore};
-use crate::activity::ActivityCounter;
-use crate::append::Appends;
-use crate::catalog::Catalog;
-use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget, join_addresses};
-use crate::compaction;
-use crate::corruption::Corruption;
-use crate::cursors::Cursors;
-use crate::decoding::Decoding;
-use crate::finalize::Finalizer;
-use crate::gauges::Gauges;
 use crate::health::Monitor;
-use crate::kafka::{Kafka, maintenance};
-use crate::local::LocalNode;
 use crate::node::{Components, Node};
-use crate::pin::LevelPin;
-use crate::query::meta::HasTenant;
-use crate::read::Reads;
-use crate::reserved_streams::ReservedStreams;
-use crate::retention::Retention;
-use crate::search::Searches;
-use crate::stream_restore::{Scheduler, StreamRestores};
-use crate::tasks::Tasks;
-use crate::topics::lookup::Directory;
-use crate::topics::{self, Topics};
 
 /// How long a start waits for the archive, to check that it is not ahead of the WAL.
 const ARCHIVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -117,7 +117,7 @@ fn cpu_and_heap_profiles_contain_function_names() -> Result<()> {
                     .all(|line| line.rsplit(' ').next().is_some_and(|weight| weight.parse::<u64>().is_ok()))
             );
             // A busy machine yields few samples, so any crate of the write path will do.
-            let crates = ["duramen_node::", "duramen_replication::", "duramen_wal::"];
+            let crates = ["duramen_streams::", "duramen_replication::", "duramen_wal::"];
             ensure!(crates.iter().any(|name| stacks.contains(name)), "{stacks}");
             Ok(())
         })?;

@@ -1,10 +1,11 @@
 //! The requests of the consumer protocol of KIP-848.
 
+use duramen_kafka::{ConsumerGroupDescription, ConsumerHeartbeat, HeartbeatReply};
+use duramen_streams::topics::excerpts::Freshness;
+use duramen_streams::topics::{ErrorCode, KafkaResult};
 use duramen_types::FeatureLevel;
 
 use super::{Admin, Client, Read};
-use crate::kafka::{ConsumerGroupDescription, ConsumerHeartbeat, ErrorCode, HeartbeatReply, KafkaResult};
-use crate::topics::excerpts::Freshness;
 
 impl Client<'_> {
     pub async fn consumer_heartbeat(

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use duramen_kafka::coordinator::{GroupKey, OpenGroup};
+use duramen_kafka::offset_fetch::{OffsetFetch, Offsets};
+use duramen_kafka::{
+    Assigned, Broker, FetchedOffset, GroupState, GroupSummary, Isolation, JoinOutcome, JoinRequest,
+    MemberRef, OffsetCommit, SyncRequest, member_requests,
+};
 use duramen_state::Selection;
+use duramen_streams::topics::consumers::subscribed_topics;
+use duramen_streams::topics::excerpts::Freshness;
+use duramen_streams::topics::past::View;
+use duramen_streams::topics::{ErrorCode, KafkaError, KafkaResult};
 use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, StreamName};
 
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
-use crate::kafka::coordinator::{GroupKey, OpenGroup};
-use crate::kafka::offset_fetch::{OffsetFetch, Offsets};
-use crate::kafka::{
-    Assigned, Broker, ErrorCode, FetchedOffset, GroupState, GroupSummary, Isolation, JoinOutcome,
-    JoinRequest, KafkaError, KafkaResult, MemberRef, OffsetCommit, SyncRequest, member_requests,
-};
-use crate::topics::consumers::subscribed_topics;
-use crate::topics::excerpts::Freshness;
-use crate::topics::past::View;
 
 /// Converts an error about the client's rights or its point in time.
 fn of_group(error: impl Into<KafkaError>) -> KafkaError {

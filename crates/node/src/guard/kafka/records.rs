@@ -1,16 +1,17 @@
 //! Producing and fetching.
 
 use bytes::Bytes;
+use duramen_kafka::fetch::FetchRequest;
+use duramen_kafka::{
+    Acks, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Isolation, OffsetQuery, Produced,
+    Protocol, Quirk, list_offsets,
+};
+use duramen_streams::topics::{ErrorCode, KafkaError, KafkaResult};
 use duramen_types::ProducerId;
 use futures::future::BoxFuture;
 
 use super::{Admin, Append, Client, Read, TopicPartition, wait_for};
 use crate::guard::records::MIN_CHARGED_BYTES;
-use crate::kafka::fetch::FetchRequest;
-use crate::kafka::{
-    Acks, ErrorCode, FetchLimits, FetchPosition, FetchSession, Fetched, FoundOffset, Isolation, KafkaError,
-    KafkaResult, OffsetQuery, Produced, Protocol, Quirk, list_offsets,
-};
 
 impl Client<'_> {
     /// Allocates the id of an idempotent producer, whose epoch is 0.

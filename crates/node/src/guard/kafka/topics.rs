@@ -3,20 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_api::StreamRef;
+use duramen_kafka::metadata::{SYNC_TIMEOUT, broker_id};
+use duramen_kafka::{ClusterMetadata, LogDirectory, TopicMetadata, sizes};
+use duramen_shards::query::ShardQuery as _;
+use duramen_shards::query::topic::TopicNames;
+use duramen_streams::topics::admin;
+use duramen_streams::topics::lookup::{OFFSETS_TOPIC, Partition};
+use duramen_streams::topics::past::View;
+use duramen_streams::topics::{ErrorCode, KafkaResult, NewTopic, TopicChange, TopicInfo};
 use duramen_types::{Offset, StreamName};
 use uuid::Uuid;
 
 use super::{ANY_RIGHT, Admin, Append, Client, Entry, Right, TopicPartition};
-use crate::kafka::metadata::{SYNC_TIMEOUT, broker_id};
-use crate::kafka::{
-    ClusterMetadata, ErrorCode, KafkaResult, LogDirectory, NewTopic, SettingChange, TopicChange, TopicInfo,
-    TopicMetadata, sizes,
-};
-use crate::query::ShardQuery as _;
-use crate::query::topic::TopicNames;
-use crate::topics::admin;
-use crate::topics::lookup::{OFFSETS_TOPIC, Partition};
-use crate::topics::past::View;
 
 /// The most topics that one metadata request creates. The client asks again for the others.
 const MAX_AUTO_CREATIONS: usize = 100;
@@ -166,8 +164,8 @@ impl Client<'_> {
             tokio::task::consume_budget().await;
         }
         let is_admin = self.session.guard.is(|token| token.is_full_admin());
-        let mut listed =
-            LogDirectory { path: is_admin.then(|| directory.local.root.clone()), ..Default::default() };
+        let mut listed = LogDirectory::default();
+        listed.path = is_admin.then(|| directory.local.root.clone());
         let measure = move || {
             for (topic, index, located) in found {
                 listed.sizes.entry(topic).or_default().insert(index, sizes::retained_bytes(&located));
@@ -192,12 +190,7 @@ impl Client<'_> {
     }
 
     pub async fn alter_topic(&self, name: &str, change: &TopicChange) -> KafkaResult<()> {
-        let settings = change.settings.iter().map(|(name, change)| match change {
-            SettingChange::Set(value) => format!("{name}={value}"),
-            SettingChange::Append(items) => format!("{name}+={items}"),
-            SettingChange::Subtract(items) => format!("{name}-={items}"),
-            SettingChange::Delete => format!("{name}=null"),
-        });
+        let settings = change.settings.iter().map(|(name, change)| change.describe(name));
         let entry = entry(
             "configure_stream",
             name,

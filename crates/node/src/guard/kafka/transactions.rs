@@ -2,19 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use duramen_kafka::commit_epochs::CommitEpochs;
+use duramen_kafka::pattern::Pattern;
+use duramen_kafka::transactions::{Request, Writer, listing};
+use duramen_kafka::{Broker, MemberRef, OffsetCommit, ProducerInfo, ProducerRef, Protocol, TransactionInfo};
 use duramen_state::Participant;
+use duramen_streams::topics::past::View;
+use duramen_streams::topics::{ErrorCode, KafkaError, KafkaResult};
 use duramen_types::transaction::{ProducerEpoch, TransactionalId};
 use duramen_types::{FeatureLevel, StreamName};
 
 use super::{Admin, Append, Client, Entry, Read, Right, TopicPartition};
-use crate::kafka::commit_epochs::CommitEpochs;
-use crate::kafka::pattern::Pattern;
-use crate::kafka::transactions::{Request, Writer, listing};
-use crate::kafka::{
-    Broker, ErrorCode, KafkaError, KafkaResult, MemberRef, OffsetCommit, ProducerInfo, ProducerRef, Protocol,
-    TransactionInfo,
-};
-use crate::topics::past::View;
 
 const MAX_ID_BYTES: usize = 1024;
 

@@ -1,0 +1,184 @@
+//! Tokens after a restore. They are taken from the end of the parent's history, whichever point in time was restored. Otherwise a restore
+//! to yesterday would revive a token that was revoked today.
+//!
+//! After a salvage, the old cluster's newest tokens are in this cluster's own log, which continues the survivors' logs.
+
+use duramen_api::{Code, Error, Result};
+use duramen_archive::{Branch, BranchView, DeletionMarker, History, last_token_table};
+use duramen_config::Tokens;
+use duramen_shards::archiving::archive_error;
+use duramen_shards::errors::not_proposed;
+use duramen_types::access::ACCESS_STREAM;
+use duramen_types::{BranchName, FeatureLevel, HybridTime, TokenName};
+use futures::future::BoxFuture;
+
+use super::Access;
+use super::audit::Entry;
+use super::log::reserved;
+use super::table::{Restrictions, Table};
+use super::trimmed::TrimmedReader;
+
+/// The pause after a failed read of the parent's table. Each attempt takes many requests to the archive.
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(10);
+
+impl Access {
+    /// Takes over the parent's tokens and limits. Returns the tokens whose mapping or SCRAM keys must wait for a higher feature level.
+    pub async fn accept_restored(&self) -> Result<Vec<TokenName>> {
+        let mut parents = self.parents_table().await?.ok_or_else(|| {
+            Error::new(
+                Code::InvalidArgument,
+                "this cluster was not restored, so there are no tokens to accept",
+            )
+        })?;
+        let meta = self.local.shards.meta();
+        meta.read_barrier().await.map_err(|reason| not_proposed("cannot read the feature level", &reason))?;
+        let postponed = if meta.view.level() < FeatureLevel::CREDENTIALS {
+            parents.remove_credentials()
+        } else {
+            Vec::new()
+        };
+        if !postponed.is_empty() {
+            tracing::warn!(
+                tokens = postponed.len(),
+                "for certificates and SCRAM, run `duramenctl cluster finalize` and then `token accept-restored` again"
+            );
+        }
+        self.sync
+            .change_table(|table| {
+                table.inherit(&parents);
+                table.accepted = true;
+                Ok(())
+            })
+            .await
+            .map(|()| postponed)
+    }
+
+    /// Loads, once, the parent's tokens that wait for acceptance. Accepts them if the configuration says so.
+    pub(super) async fn load_parent_tokens(&self) {
+        let known = &self.store.known;
+        let accepts = self.store.config.load().access.accept_restored;
+        let is_settled = || {
+            let known = known.read();
+            known.stored.table.accepted || known.of_parent.is_some()
+        };
+        if (self.store.mode == Tokens::Off && !accepts)
+            || is_settled()
+            || self.sync.refresh().await.is_err()
+            || is_settled()
+        {
+            return;
+        }
+        let look = async {
+            let table = self.parents_table().await?;
+            if accepts && table.is_some() {
+                self.accept_restored().await?;
+                self.trail.record(&Entry::of_node("accept_restored", "ok"));
+            } else if table.as_ref().is_some_and(|table| !table.tokens.is_empty()) {
+                tracing::warn!(
+                    "tokens from before the restore are rejected until you run `duramenctl token accept-restored`"
+                );
+            }
+            known.write().of_parent =
+                Some(table.iter().flat_map(|table| &table.tokens).map(|token| token.hash).collect());
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = look.await {
+            tracing::warn!(%error, "failed to read or accept the tokens from before the restore; retrying");
+        }
+        if !is_settled() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// The tokens and limits of the clusters that this one was restored or salvaged from; `None` if there are none.
+    pub(super) fn parents_table(&self) -> BoxFuture<'_, Result<Option<Table>>> {
+        Box::pin(async move {
+            let mut table = Table::empty(self.local.description.cluster);
+            let is_restored = self.local.description.cut.is_some();
+            if !self.local.has_archive() && is_restored {
+                self.inherit_salvaged(&mut table, HybridTime::ZERO).await?;
+                return Ok(Some(table));
+            }
+            let (view, history) = self.local.archive()?.cold.history().await?;
+            let ancestors: Vec<BranchName> =
+                view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
+            let branch_start = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
+            let has_salvaged = is_restored && self.inherit_salvaged(&mut table, branch_start).await?;
+            if ancestors.is_empty() {
+                return Ok(has_salvaged.then_some(table));
+            }
+            let mut others =
+                Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
+            // A parent that was itself restored may not have accepted its own parent's tokens yet.
+            for branch in ancestors {
+                others.retain(|other| *other != branch);
+                if let Some(found) = newest(&history, &branch).await? {
+                    table.inherit(&found);
+                    if found.accepted {
+                        break;
+                    }
+                }
+            }
+            // An earlier restore of the same parent may have revoked tokens. Revocations on copy branches don't count.
+            others.retain(|other| !Branch::is_copy(other));
+            for branch in others {
+                match newest(&history, &branch).await {
+                    Err(error) if error.code == Code::Corruption => {
+                        tracing::warn!(%branch, %error, "failed to read the token revocations of another branch")
+                    }
+                    found => {
+                        let revoked = found?.map(|found| found.restrictions.revoked).unwrap_or_default();
+                        table.restrict(&Restrictions { revoked, ..Restrictions::default() });
+                    }
+                }
+            }
+            Ok(Some(table))
+        })
+    }
+
+    /// Adds the last table of each other cluster that wrote to this log after `branch_start`. Returns whether there was one.
+    async fn inherit_salvaged(&self, table: &mut Table, branch_start: HybridTime) -> Result<bool> {
+        let mut records = TrimmedReader::open(&*self.log, reserved(ACCESS_STREAM)).await?;
+        let mut newer_cluster = table.cluster;
+        loop {
+            let record = match records.previous().await {
+                // An old table may have expired from the archive. Revocations are safe, because `salvage` copies them separately.
+                Err(error) if error.code == Code::Corruption => {
+                    tracing::warn!(%error, "skipping an older token table that cannot be read");
+                    None
+                }
+                record => record?,
+            };
+            let Some((_, value)) = record.filter(|(time, _)| *time > branch_start) else { break };
+            let found = Table::decode(&value)?;
+            if found.cluster != newer_cluster {
+                table.inherit(&found);
+                newer_cluster = found.cluster;
+                if found.accepted {
+                    break;
+                }
+            }
+        }
+        Ok(newer_cluster != table.cluster)
+    }
+}
+
+/// The last table that was written on the branch itself. A deleted branch's marker has a copy, which outlives the segments.
+async fn newest(history: &History, branch: &BranchName) -> Result<Option<Table>> {
+    let find = async {
+        let view = BranchView::open(history.store(), branch).await?;
+        match last_token_table(history, &view).await {
+            Err(error) if error.is_damage() => match DeletionMarker::read(history.store(), branch).await? {
+                Some(marker) if history.has_expired(&error).await? || !marker.is_suspended(&view).await? => {
+                    Ok(marker.tokens)
+                }
+                // A copy that has lapsed.
+                None if history.has_expired(&error).await? => Ok(None),
+                _ => Err(error),
+            },
+            found => found,
+        }
+    };
+    let found = find.await.map_err(|error| archive_error(&error))?;
+    found.map(|table| Table::decode(table.as_bytes())).transpose()
+}
