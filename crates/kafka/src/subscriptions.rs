@@ -162,8 +162,8 @@ impl StreamQuery for Follow {
             .zip(previous)
             .is_some_and(|(current, previous)| !state.lineage().keeps_all_positions(previous, current));
         // A member may be waiting for an added partition, and would start at its tail.
-        let later = state.journal().events().take_while(|event| event.time > self.0.time);
-        let has_grown = later.filter_map(Event::cancelled_keep_new).any(|job| job.spec.live == current);
+        let has_grown =
+            current.is_some_and(|live| state.lineage().cancellations(live).last_keep_new > self.0.time);
         (LastSeen { stream: current, time: state.time(), end: state.end() }, is_replaced || has_grown)
     }
 }
@@ -241,10 +241,12 @@ impl StreamQuery for CancelledUnder<'_> {
     type Response = bool;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
-        let live = state.stream_id(&stream.tenant, &stream.name);
-        let mut cancelled = state.journal().events().filter_map(Event::cancelled_keep_new);
-        cancelled.any(|job| {
-            job.spec.live == live && job.cursors.contains_key(self.group) && self.created > job.started
-        })
+        let Some(live) = state.stream_id(&stream.tenant, &stream.name) else { return false };
+        state
+            .lineage()
+            .cancellations(live)
+            .grown_under
+            .get(self.group)
+            .is_some_and(|started| self.created > *started)
     }
 }

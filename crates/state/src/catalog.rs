@@ -236,6 +236,7 @@ impl ShardState {
         self.transactions.forget(id);
         self.references.forget(id);
         self.mirrors.forget(id);
+        self.evicted_facts.forget(id);
         compaction::forget(self, id);
         if self.level < FeatureLevel::TOPIC_RECOVERY {
             self.forget_deleted(id);
@@ -271,11 +272,13 @@ impl ShardState {
         }
     }
 
-    /// Forgets a deleted stream once the journal has evicted its deletion. Call it with the result of every
+    /// Keeps the facts of an evicted event, and forgets a deleted stream once its deletion is evicted. Call it with the result of every
     /// [`Journal::record`](crate::Journal::record).
     pub(crate) fn note_evicted(&mut self, event: Option<Event>) {
-        if let Some(Event { change: Change::Deleted, stream, .. }) = event {
-            self.forget_deleted(stream);
+        let Some(event) = event else { return };
+        self.keep_facts_of(&event);
+        if matches!(event.change, Change::Deleted) {
+            self.forget_deleted(event.stream);
         }
     }
 

@@ -187,6 +187,7 @@ impl ShardState {
         excerpt.restores.successors.extend(successors);
         let predecessors = excerpt.restores.successors.keys();
         excerpt.origins = self.origins.excerpt(&ids.iter().chain(predecessors).copied().collect());
+        excerpt.evicted_facts = self.evicted_facts.excerpt(&ids);
         excerpt.kafka = self.kafka.excerpt(selection, &ids);
         // A job waits for the open transactions of its source.
         ids.extend(excerpt.restores.jobs.values().map(|job| job.spec.source));

@@ -49,7 +49,7 @@ pub use limits::{
     PRODUCERS_FORGOTTEN_AT_ONCE, REMEMBERED_BATCHES,
 };
 #[doc(hidden)]
-pub use lineage::{Lineage, Origin, Swap};
+pub use lineage::{Cancellations, Lineage, Origin, Swap};
 pub use mirror::{MirroredPartition, Mirrors};
 pub use needed_offsets::NeededOffsets;
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};

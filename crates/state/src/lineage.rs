@@ -2,14 +2,18 @@
 //!
 //! From feature level 4, each swap stores its facts for as long as the stream or one of its successors exists. Below that level, only the
 //! journal has them, so the events of other streams can evict them. [`Lineage::origin`] is the only place that knows the difference.
+//! The same holds for a live stream's cancelled restores, whose facts the shard stores when the journal evicts them.
 
+mod evicted;
 mod origins;
 
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-use duramen_types::{FeatureLevel, HybridTime, Offset, RestoreMode, StreamId};
+use duramen_types::{FeatureLevel, HybridTime, Offset, RestoreMode, StreamId, StreamName, TenantName};
 
+pub use self::evicted::Cancellations;
+pub(crate) use self::evicted::EvictedFacts;
 pub(crate) use self::origins::Origins;
 use crate::{Change, Event, Restore, ShardState};
 
@@ -103,6 +107,25 @@ impl ShardState {
             origins.insert(stream, self.lineage().origin_from(stream, own));
         }
         self.origins = origins;
+        self.evicted_facts.unknown_until = self.journal.evicted();
+    }
+
+    /// Stores what later decisions need from an event that the journal has evicted.
+    pub(crate) fn keep_facts_of(&mut self, evicted: &Event) {
+        if self.level < FeatureLevel::LINEAGE {
+            return;
+        }
+        let facts = &mut self.evicted_facts;
+        match &evicted.change {
+            Change::RestoreCancelled(job) => {
+                if let Some(live) = job.spec.live.filter(|live| self.streams.contains_key(live)) {
+                    facts.cancellations.entry(live).or_default().add(job, evicted.time);
+                }
+            }
+            Change::Deleted => _ = facts.deleted_names.insert(evicted.stream, evicted.name.clone()),
+            _ => {}
+        }
+        facts.deleted_names.retain(|stream, _| self.transactions.open.of_stream(*stream).next().is_some());
     }
 
     /// Stores what is known about the stream's origin now, so that the journal may evict it.
@@ -186,6 +209,63 @@ impl Lineage<'_> {
         let mut swaps = successors(self.swap(current), |swap| self.swap(swap.live.or(swap.source)?));
         let swap = swaps.find(|swap| swap.live == Some(replaced))?;
         swap.keeps_positions().then_some(swap.decided_end)
+    }
+
+    /// The cancelled restores of a live stream. Below feature level 4, it lacks those that the journal has evicted.
+    pub fn cancellations(self, live: StreamId) -> Cancellations {
+        let mut found = self.0.evicted_facts.cancellations.get(&live).cloned().unwrap_or_default();
+        for event in self.0.journal.events() {
+            if let Change::RestoreCancelled(job) = &event.change
+                && job.spec.live == Some(live)
+            {
+                found.add(job, event.time);
+            }
+        }
+        found
+    }
+
+    /// Whether a partition in this shard is known to have cancelled its part of a restore of the topic that began at or after `since`.
+    pub fn has_cancellation(self, tenant: &TenantName, topic: &StreamName, since: HybridTime) -> bool {
+        let is_of_topic = |owner: &TenantName, name: &StreamName| owner == tenant && name.topic() == *topic;
+        let in_journal = |event: &Event| {
+            let Change::RestoreCancelled(job) = &event.change else { return false };
+            job.spec.topic.as_ref().is_some_and(|restore| restore.topic.version >= since)
+                && is_of_topic(&job.spec.tenant, &job.spec.name)
+        };
+        let is_stored = |(live, stored): (&StreamId, &Cancellations)| {
+            stored.last_began >= since
+                && self.0.stream(*live).is_some_and(|live| is_of_topic(&live.tenant, &live.name))
+        };
+        self.0.journal.events().any(in_journal) || self.0.evicted_facts.cancellations.iter().any(is_stored)
+    }
+
+    /// Whether the partition may have cancelled a restore that began at or after `since`, although [`Self::has_cancellation`] doesn't
+    /// know of it. From feature level 4, that is impossible if the same stream has had the name all that time.
+    pub fn may_lack_cancellation(
+        self,
+        tenant: &TenantName,
+        partition: &StreamName,
+        since: HybridTime,
+    ) -> bool {
+        let state = self.0;
+        let has_had_name = state.find(tenant, partition).is_some_and(|(id, live)| match self.origin(id) {
+            Origin::Created => live.created < since,
+            Origin::Restored(swap) => swap.finished < since,
+            Origin::Unknown(bound) => bound < since,
+        });
+        let forgotten_until = if has_had_name && state.level >= FeatureLevel::LINEAGE {
+            state.evicted_facts.unknown_until
+        } else {
+            state.journal.evicted()
+        };
+        forgotten_until >= Some(since)
+    }
+
+    /// The name of a deleted stream in which a transaction is still open. Below feature level 4, the journal may have evicted it.
+    pub fn name_of_deleted(self, stream: StreamId) -> Option<StreamName> {
+        let in_journal =
+            || self.0.journal.events().find(|event| event.stream == stream).map(|event| &event.name);
+        self.0.evicted_facts.deleted_names.get(&stream).or_else(in_journal).cloned()
     }
 
     /// When a restore finished copying records into the stream.

@@ -358,6 +358,7 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
         state.restores.note_replaced(id, copy);
         state.references.forget(id);
+        state.evicted_facts.forget(id);
         if reverts && state.level >= FeatureLevel::REVERT_KEEPS_TIMES {
             stream.last_append = live.last_append;
             // Retention by age starts again if the revert undoes a trim.

@@ -11,7 +11,7 @@ use duramen_types::{
 
 use crate::journal::Change;
 use crate::kafka::{MAX_SOURCE_EPOCH, epoch_at};
-use crate::lineage::Origins;
+use crate::lineage::{EvictedFacts, Origins};
 use crate::record_ages::RecordAges;
 use crate::transactions::CommitHistory;
 use crate::{
@@ -39,6 +39,7 @@ pub struct ShardState {
     pub(crate) windows: BTreeMap<Term, Window>,
     pub(crate) restores: Restores,
     pub(crate) origins: Origins,
+    pub(crate) evicted_facts: EvictedFacts,
     pub(crate) references: References,
     pub(crate) record_ages: RecordAges,
     pub(crate) journal: Journal,
@@ -70,6 +71,7 @@ impl ShardState {
             windows: BTreeMap::new(),
             restores: Restores::default(),
             origins: Origins::default(),
+            evicted_facts: EvictedFacts::default(),
             references: References::default(),
             record_ages: RecordAges::default(),
             journal: Journal::default(),

@@ -110,8 +110,8 @@ impl<'a> RollbackJob<'a> {
         self.restores.states().sync_all().await?;
         let count = self.restores.partition_count(topic).await?.max(1);
         let states = self.restores.states().known_of_topic(topic, count).await?;
-        Ok(has_cancellation(&states, topic, began)
-            || states.by_shard.values().any(|state| state.query(topic, HasForgotten(began))))
+        let has_forgotten = |index| states.query(&Partition::new(topic, index).stream, HasForgotten(began));
+        Ok(has_cancellation(&states, topic, began) || (0..count).any(has_forgotten))
     }
 
     /// Whether every partition of every other topic has its job.

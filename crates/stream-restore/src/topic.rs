@@ -10,7 +10,7 @@ use duramen_api::{Code, Error, Result, StreamRef, StreamRestore};
 use duramen_shards::cluster::{StateRef, TopicStates};
 use duramen_shards::query::StreamQuery;
 use duramen_shards::query::stream::{LiveId, OriginalsOf, RunningJob, RunningRestore, TopicOf};
-use duramen_state::{Change, Layout, ShardState};
+use duramen_state::{Layout, ShardState};
 use duramen_streams::bulk_appends::archive_is_lagging;
 use duramen_types::kafka::{KafkaOp, RestoreTotals, TopicRestore};
 use duramen_types::{ControlOp, HybridTime, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
@@ -312,27 +312,21 @@ pub(super) async fn is_orphan(restores: &StreamRestores, spec: &RestoreSpec) -> 
 
 /// Whether a partition has cancelled its part of a restore of the topic that began at or after `since`.
 pub(super) fn has_cancellation(states: &TopicStates<'_>, topic: &StreamRef, since: HybridTime) -> bool {
-    let is_match = |spec: &RestoreSpec| {
-        spec.topic.as_ref().is_some_and(|restore| restore.topic.version >= since)
-            && spec.tenant == topic.tenant
-            && spec.name.topic() == topic.name
-    };
-    states.by_shard.values().any(|state| {
-        let state = state.get();
-        let mut events = state.journal().events();
-        events.any(|event| matches!(&event.change, Change::RestoreCancelled(job) if is_match(&job.spec)))
-    })
+    states
+        .by_shard
+        .values()
+        .any(|state| state.get().lineage().has_cancellation(&topic.tenant, &topic.name, since))
 }
 
-/// Whether the shard's journal has lost an event from this time on. A partition without a job may then have cancelled it, and a second
-/// job would discard the records that it has accepted since.
+/// Whether a partition may have forgotten that it has cancelled a restore that began at this time. A second job would then discard the
+/// records that it has accepted since.
 pub(super) struct HasForgotten(pub(super) HybridTime);
 
 impl StreamQuery for HasForgotten {
     type Response = bool;
 
-    fn evaluate(&self, state: &ShardState, _: &StreamRef) -> Self::Response {
-        state.journal().evicted() >= Some(self.0)
+    fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
+        state.lineage().may_lack_cancellation(&stream.tenant, &stream.name, self.0)
     }
 }
 

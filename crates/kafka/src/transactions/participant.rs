@@ -83,8 +83,7 @@ impl Participants {
         for (id, _) in open.records() {
             let Some(stream) = state.stream(id) else {
                 // An undelete brings these records back, so the commit links their topic too.
-                let deletion = state.journal().events().find(|event| event.stream == id);
-                topics.extend(deletion.map(|event| event.name.topic()));
+                topics.extend(state.lineage().name_of_deleted(id).map(|name| name.topic()));
                 continue;
             };
             topics.insert(stream.name.topic());

@@ -12,7 +12,7 @@ fn run(driver: &mut Driver, op: impl Into<ControlOp>) -> Result<ControlResult, R
     result
 }
 
-fn topic(id: u64, version: u64, partitions: u32) -> Topic {
+pub(super) fn topic(id: u64, version: u64, partitions: u32) -> Topic {
     Topic {
         id: TopicId(HybridTime::from_micros(id)),
         version: HybridTime::from_micros(version),
@@ -57,7 +57,7 @@ fn history(cluster: u8, start: u64) -> HistoryId {
     HistoryId { cluster: ClusterId::from_bytes([cluster; 16]), start: HybridTime::from_micros(start) }
 }
 
-fn begin(name: &str, live: StreamId, topic: Topic, parent: Option<StreamId>) -> ControlOp {
+pub(super) fn begin(name: &str, live: StreamId, topic: Topic, parent: Option<StreamId>) -> ControlOp {
     let topic = Some(TopicRestore {
         topic,
         jobs: 2,

@@ -1,5 +1,6 @@
 use duramen_golden::{Golden, golden};
-use duramen_types::{FeatureLevel, RestoreMode, RestoreOp, RestoreSpec};
+use duramen_types::transaction::Cause;
+use duramen_types::{FeatureLevel, HybridTime, RestoreMode, RestoreOp, RestoreSpec};
 
 use super::restores::spec;
 use super::*;
@@ -131,6 +132,89 @@ fn origins_end_with_the_last_successor() {
     assert!(matches!(lineage.origin(undeleted), Origin::Unknown(_)));
     let kept = [undeleted, created].map(|previous| lineage.keeps_position(previous, again, Offset::new(10)));
     assert_eq!(kept, [true, false]);
+}
+
+/// Begins and cancels a rollback of the topic `s`, and returns when it began.
+fn cancel_rollback(driver: &mut Driver, live: StreamId) -> HybridTime {
+    let job = StreamId::new(driver.state.end().get());
+    driver.control(kafka::begin("s", live, kafka::topic(1, 1, 2), None)).unwrap();
+    let began = driver.state.time();
+    driver.control(ControlOp::Restore(RestoreOp::Cancel(job))).unwrap();
+    began
+}
+
+#[test]
+fn cancellation_outlives_the_journal_from_level_4() {
+    let (default, name) = (tenant("default"), stream_name("s"));
+    for (cancelled_at, evicted_at, is_kept) in [(3, 3, false), (3, 4, true), (4, 4, true)] {
+        let (mut driver, live) = with_stream(cancelled_at);
+        let began = cancel_rollback(&mut driver, live);
+        raise(&mut driver, evicted_at);
+        evict_all_events(&mut driver);
+        // Raising the level brings no evicted cancellation back.
+        raise(&mut driver, 4);
+        for state in copies(&driver) {
+            let lineage = state.lineage();
+            assert_eq!(lineage.has_cancellation(&default, &name, began), is_kept);
+            assert_eq!(lineage.may_lack_cancellation(&default, &name, began), !is_kept);
+            assert!(!lineage.has_cancellation(&default, &name, began.next()));
+            assert!(!lineage.has_cancellation(&default, &stream_name("other"), began));
+        }
+    }
+}
+
+#[test]
+fn cancellation_is_unknown_once_another_stream_has_the_name() {
+    let (default, name) = (tenant("default"), stream_name("s"));
+    for is_replaced in [false, true] {
+        let (mut driver, live) = with_stream(4);
+        let began = cancel_rollback(&mut driver, live);
+        evict_all_events(&mut driver);
+        if is_replaced {
+            restore(&mut driver, RestoreMode::Untrim, live, 10);
+        } else {
+            driver.control(ControlOp::DeleteStream { stream: live }).unwrap();
+            driver.create("s");
+        }
+        assert!(driver.state.evicted_facts.is_empty());
+        assert!(driver.state.lineage().may_lack_cancellation(&default, &name, began));
+    }
+}
+
+#[test]
+fn deleted_stream_keeps_its_name_while_a_transaction_is_open() {
+    let (mut driver, stream) = with_stream(4);
+    let ticket = transactions::ticket(1, 1);
+    transactions::write(&mut driver, stream, ticket, 0);
+    driver.control(ControlOp::DeleteStream { stream }).unwrap();
+    evict_all_events(&mut driver);
+    let restarted = ShardState::decode(&driver.state.encode()).unwrap();
+    assert_eq!(restarted.lineage().name_of_deleted(stream), Some(stream_name("s")));
+
+    transactions::mark(&mut driver, ticket, Cause::Commit);
+    evict_all_events(&mut driver);
+    assert!(driver.state.evicted_facts.is_empty());
+}
+
+#[test]
+fn evicted_facts_match_their_golden_file() {
+    let (mut driver, live) = with_stream(4);
+    let began = cancel_rollback(&mut driver, live);
+    let deleted = driver.create("deleted");
+    transactions::write(&mut driver, deleted, transactions::ticket(1, 1), 0);
+    driver.control(ControlOp::DeleteStream { stream: deleted }).unwrap();
+    for mut event in std::mem::take(&mut driver.state.journal.events) {
+        if let crate::Change::RestoreCancelled(job) = &mut event.change {
+            job.spec.extension.keep_new = Some(duramen_types::KeepNew { partitioner: None });
+            job.cursors.insert("group".parse().unwrap(), Offset::ZERO);
+        }
+        driver.state.note_evicted(Some(event));
+    }
+    let bytes = GOLDEN.assert_golden("state-evicted-facts.bin", &driver.state.encode());
+    assert_eq!(ShardState::decode(&bytes).as_ref(), Ok(&driver.state));
+    let cancellations = driver.state.lineage().cancellations(live);
+    assert!(cancellations.last_keep_new > began);
+    assert_eq!(cancellations.grown_under, [("group".parse().unwrap(), began)].into());
 }
 
 #[test]

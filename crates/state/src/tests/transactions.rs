@@ -21,7 +21,7 @@ fn setup() -> (Driver, StreamId) {
     (driver, stream)
 }
 
-fn ticket(producer: u64, number: u64) -> Ticket {
+pub(super) fn ticket(producer: u64, number: u64) -> Ticket {
     Ticket {
         key: TransactionKey { producer: ProducerId::new(producer), number },
         coordinator: SHARD,
@@ -29,7 +29,7 @@ fn ticket(producer: u64, number: u64) -> Ticket {
     }
 }
 
-fn write(driver: &mut Driver, stream: StreamId, ticket: Ticket, sequence: u32) -> BatchOutcome {
+pub(super) fn write(driver: &mut Driver, stream: StreamId, ticket: Ticket, sequence: u32) -> BatchOutcome {
     let batch = produced(stream, 1, ticket.key.producer.get(), 0, sequence);
     driver.append(BatchHeader { transaction: Some(Box::new(BatchRole::Write(ticket))), ..batch })
 }
@@ -41,7 +41,7 @@ fn step(driver: &mut Driver, step: Step) -> Result<(), Rejection> {
     }
 }
 
-fn mark(driver: &mut Driver, ticket: Ticket, cause: Cause) {
+pub(super) fn mark(driver: &mut Driver, ticket: Ticket, cause: Cause) {
     let committed = (cause == Cause::Commit).then_some(HybridTime::ZERO);
     step(driver, Step::Mark(Marker { key: ticket.key, coordinator: SHARD, committed })).unwrap();
 }
