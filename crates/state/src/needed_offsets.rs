@@ -1,11 +1,26 @@
-//! The batches that a state can read. Thinning may drop all others.
+//! The batches that a state can read. Thinning may drop all others, and expiry may delete the segments that have none of them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use duramen_types::{Offset, StreamId};
+use duramen_types::{Offset, Piece, StreamId};
 
-use crate::{Reference, ShardState};
+use crate::{Compaction, Reference, ShardState, Stream};
+
+impl ShardState {
+    /// The stored pieces that reads of a stream can reach, each from its first readable offset. The last one includes the future offsets.
+    /// Thinning and expiry both derive what the archive must keep from this.
+    ///
+    /// The reads begin with the stream's image in `images`. The current image is omitted, because it is a stream of its own.
+    #[doc(hidden)]
+    pub fn readable_pieces(&self, id: StreamId, stream: &Stream, images: &Compaction) -> Vec<Piece> {
+        let current_image = self.compaction().image(id).map(|image| image.id);
+        let parts = self.layout(id).with_image_of(&images.layout(id)).split(stream.trimmed..Offset::MAX);
+        let stored =
+            parts.into_iter().filter(|(piece, _)| !piece.is_gap() && Some(piece.stream) != current_image);
+        stored.map(|(piece, part)| piece.starting_at(part.start)).collect()
+    }
+}
 
 /// Ranges of offsets, by the stream id under which their batches are stored.
 #[derive(Debug, Clone, Default)]
@@ -16,9 +31,8 @@ impl NeededOffsets {
     pub fn of(state: &ShardState) -> Self {
         let mut needed = Self::default();
         for (id, stream) in state.streams() {
-            let parts = state.layout(id).split(state.compaction().first_needed(id, stream)..Offset::MAX);
-            for (piece, part) in parts.into_iter().filter(|(piece, _)| !piece.is_gap()) {
-                needed.add(piece.stream, part);
+            for piece in state.readable_pieces(id, stream, state.compaction()) {
+                needed.add(piece.stream, piece.start..piece.end);
             }
         }
         needed

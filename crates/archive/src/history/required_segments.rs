@@ -141,13 +141,8 @@ impl History {
             .streams()
             .filter(|(_, stream)| stream.trimmed < stream.next || stream.trimmed == Offset::ZERO)
         {
-            let parts =
-                state.layout(id).with_image_of(&oldest_images.layout(id)).split(stream.trimmed..Offset::MAX);
-            // A current image is listed as a stream of its own.
-            let is_listed = |piece: &Piece| piece.stream != id && state.stream(piece.stream).is_some();
-            let stored = parts.into_iter().filter(|(piece, _)| !piece.is_gap() && !is_listed(piece));
-            wanted.extend(stored.map(|(piece, part)| Wanted {
-                piece: piece.starting_at(part.start),
+            wanted.extend(state.readable_pieces(id, stream, oldest_images).into_iter().map(|piece| Wanted {
+                piece,
                 name: format!("{}/{}", stream.tenant, stream.name),
                 has_retention: stream.config.retention != RetentionPolicy::default(),
                 is_optional: false,
