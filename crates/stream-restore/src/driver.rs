@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
+use duramen_streams::retries::Failures;
 use duramen_types::{ControlOp, HybridTime, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::Instant;
 
@@ -43,14 +44,6 @@ impl Progress {
             kept: None,
         }
     }
-}
-
-/// The failures of a job since it last made progress.
-#[derive(Debug, Default)]
-pub(super) struct Failures {
-    pub(super) since: Option<Instant>,
-    /// The code of the error that this leader has reported. Messages vary, and each report is an entry in the Raft log.
-    pub(super) reported: Option<Code>,
 }
 
 /// One turn of one job.
@@ -176,7 +169,7 @@ impl<'a> Driver<'a> {
         if self.copier.position(self.id) != before {
             self.progress.failures = Failures::default();
         } else if turn.is_err() {
-            self.progress.failures.since.get_or_insert(started);
+            self.progress.failures.note(started);
         }
         let turn = turn?;
         if turn == Turn::Complete {

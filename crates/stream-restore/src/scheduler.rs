@@ -10,6 +10,7 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_streams::access_control::{Entry, Limit};
+use duramen_streams::retries::stall_report;
 use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +27,6 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// A transient error is reported once the job has made no progress for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
-const MAX_ERROR_CHARS: usize = 1000;
 
 #[derive(Debug)]
 pub struct Scheduler {
@@ -144,7 +144,7 @@ impl Scheduler {
     async fn note_failure(&mut self, copy: StreamId, error: &Error) {
         let restore = describe_running(&self.shard.local_state(), copy);
         let Some((job, restore)) = self.jobs.get_mut(&copy).zip(restore) else { return };
-        let failing_for = job.failures.since.get_or_insert_with(Instant::now).elapsed();
+        let failing_for = job.failures.note(Instant::now());
         job.pace.rate.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         // An offset mismatch means that batches of an earlier turn or leader were committed late.
         let is_transient = error.code.is_retryable() || error.code == Code::OffsetMismatch;
@@ -155,7 +155,7 @@ impl Scheduler {
         }
         job.failures.reported = Some(error.code);
         tracing::error!(stream = %restore.stream, %error, "a stream restore has stalled; retrying");
-        let error = Some(error.message.chars().take(MAX_ERROR_CHARS).collect());
+        let error = Some(stall_report(error));
         // If this fails, the next failure of the job is reported.
         let _ = self.commit(RestoreOp::Report { copy, error }, &restore.stream).await;
     }

@@ -36,6 +36,7 @@ use self::candidate::{Candidate, OldestDirty};
 use self::pass::Passes;
 use self::policy::SmallImages;
 use crate::read::Reads;
+use crate::retries::{Failures, stall_report};
 use crate::topics::lookup::Directory;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -47,23 +48,21 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(6 * 3600);
 const MAX_READ_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// A transient error is reported once it has lasted for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
-const MAX_ERROR_CHARS: usize = 1000;
 
 /// What this leader remembers about a stream between its passes.
 #[derive(Debug, Default)]
 struct StreamMemory {
     oldest_dirty: OldestDirty,
     small_images: SmallImages,
-    failure: Option<Failure>,
+    backoff: Option<Backoff>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Failure {
-    since: Instant,
+struct Backoff {
+    failures: Failures,
     retry_at: Instant,
     /// A change of the topic's settings ends the delay.
     version: HybridTime,
-    reported: Option<Code>,
 }
 
 /// Compacts the streams of one shard.
@@ -122,8 +121,8 @@ impl ShardCompactor {
     async fn check_stream(&mut self, stream: &Candidate) {
         let memory = self.streams.entry(stream.id).or_default();
         let started = Instant::now();
-        memory.failure.take_if(|failure| failure.version != stream.version);
-        if memory.failure.is_some_and(|failure| started < failure.retry_at) {
+        memory.backoff.take_if(|backoff| backoff.version != stream.version);
+        if memory.backoff.is_some_and(|backoff| started < backoff.retry_at) {
             return;
         }
         let result = tokio::select! {
@@ -132,7 +131,7 @@ impl ShardCompactor {
             result = self.passes.run_if_due(stream, &mut memory.oldest_dirty, &mut memory.small_images) => result,
         };
         match result {
-            Ok(()) => memory.failure = None,
+            Ok(()) => memory.backoff = None,
             Err(_) if !stream.is_current(&self.shard) => {}
             // If this fails too, the next failure is reported.
             Err(error) => _ = self.note_failure(stream, started, &error).await,
@@ -141,11 +140,11 @@ impl ShardCompactor {
 
     /// Delays the stream's next pass, and reports an error that won't go away by itself.
     async fn note_failure(&mut self, stream: &Candidate, started: Instant, error: &Error) -> Result<()> {
-        let first = Failure { since: started, retry_at: started, version: stream.version, reported: None };
-        let failure = self.streams.entry(stream.id).or_default().failure.get_or_insert(first);
-        let failing_for = failure.since.elapsed();
+        let first = Backoff { failures: Failures::default(), retry_at: started, version: stream.version };
+        let backoff = self.streams.entry(stream.id).or_default().backoff.get_or_insert(first);
+        let failing_for = backoff.failures.note(started);
         let has_written = self.shard.local_state().compaction().pending(stream.id).is_some();
-        failure.retry_at = Instant::now()
+        backoff.retry_at = Instant::now()
             + failing_for.min(if has_written { MAX_RETRY_DELAY } else { MAX_READ_RETRY_DELAY });
         tracing::warn!(stream = %stream.name, %error, "a compaction pass has failed; retrying");
 
@@ -153,11 +152,10 @@ impl ShardCompactor {
         let is_transient = error.code.is_retryable()
             || matches!(error.code, Code::OffsetMismatch | Code::ConfigChanged | Code::UnknownStream);
         let is_stalled = !is_transient || failing_for >= STALLED_AFTER || stream.is_stalled();
-        if has_written || (is_stalled && failure.reported != Some(error.code)) {
-            let setback =
-                is_stalled.then(|| Setback::Stalled(error.message.chars().take(MAX_ERROR_CHARS).collect()));
+        if has_written || (is_stalled && backoff.failures.reported != Some(error.code)) {
+            let setback = is_stalled.then(|| Setback::Stalled(stall_report(error)));
             self.passes.abandon(stream, setback).await?;
-            failure.reported = is_stalled.then_some(error.code);
+            backoff.failures.reported = is_stalled.then_some(error.code);
         }
         Ok(())
     }

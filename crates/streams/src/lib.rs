@@ -10,7 +10,8 @@
 //! | `finalize`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
 //! | `search`, `decoding`, `activity` | finding records during an incident |
 //! | `topics` | streams with several partitions |
-//! | `bulk_appends`, `append`, `read` | the data path |
+//! | `bulk_appends`, `retries` | the appends and failures of background jobs |
+//! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
 
 pub mod access_control;
@@ -26,6 +27,7 @@ pub mod gauges;
 pub mod read;
 pub mod reserved_streams;
 pub mod retention;
+pub mod retries;
 pub mod search;
 pub mod topics;
 
