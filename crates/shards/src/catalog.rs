@@ -13,7 +13,7 @@ use duramen_api::{
     StreamRef, TenantInfo,
 };
 use duramen_archive::Random;
-use duramen_replication::shard::{Job, Outcome, Shard, Waiter};
+use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiter};
 use duramen_state::{
     BatchOutcome, ControlResult, Layout, MAX_RESTORE_POINTS, Rejection, Selection, ShardState, Stream,
 };
@@ -51,6 +51,19 @@ pub struct Catalog {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     recent: Mutex<RecentStreams>,
+}
+
+/// A proposed batch that the node itself has built. [`Catalog::wait_for_own`] returns its result.
+#[derive(Debug)]
+pub struct OwnBatch(oneshot::Receiver<std::result::Result<Outcome, NotProposed>>);
+
+impl OwnBatch {
+    /// Proposes the batch after the shard's earlier ones, regardless of the byte budget.
+    pub fn propose(shard: &Shard, item: AppendItem) -> Self {
+        let (sender, outcome) = oneshot::channel();
+        shard.submit(Job::Append(item, Waiter::for_outcome(sender)));
+        Self(outcome)
+    }
 }
 
 impl Catalog {
@@ -307,19 +320,23 @@ impl Catalog {
 
     async fn append_own_here(&self, shard: &Shard, items: Vec<AppendItem>, stream: &StreamRef) -> Result<()> {
         self.cluster.check_replicated(shard)?;
-        let mut outcomes = Vec::new();
-        for item in items {
-            let (sender, outcome) = oneshot::channel();
-            shard.submit(Job::Append(item, Waiter::for_outcome(sender)));
-            outcomes.push(outcome);
-        }
-        for outcome in outcomes {
-            let outcome = self.outcome(&stream.to_string(), outcome).await?;
-            if let BatchOutcome::Rejected(rejection) = &outcome.applied.batches[outcome.item] {
-                return Err(rejected(stream, rejection));
-            }
+        for batch in Vec::from_iter(items.into_iter().map(|item| OwnBatch::propose(shard, item))) {
+            self.wait_for_own(stream, batch).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the batch is committed. Fails if the shard has rejected it.
+    pub async fn wait_for_own(&self, stream: &StreamRef, batch: OwnBatch) -> Result<()> {
+        let outcome = self.outcome(&stream.to_string(), batch.0).await?;
+        match outcome.applied.batches.get(outcome.item) {
+            Some(BatchOutcome::Appended { .. } | BatchOutcome::Duplicate { .. }) => Ok(()),
+            Some(BatchOutcome::Rejected(rejection)) => Err(rejected(stream, rejection)),
+            Some(BatchOutcome::Rescued { .. }) | None => Err(Error::new(
+                Code::Internal,
+                format!("append to {stream}: the batch is missing from its log entry"),
+            )),
+        }
     }
 
     /// Like [`Self::change`], for a job that runs on the shard's replica.
@@ -358,10 +375,10 @@ impl Catalog {
         }
     }
 
-    pub async fn outcome(
+    async fn outcome(
         &self,
         what: &str,
-        outcome: oneshot::Receiver<std::result::Result<Outcome, duramen_replication::shard::NotProposed>>,
+        outcome: oneshot::Receiver<std::result::Result<Outcome, NotProposed>>,
     ) -> Result<Outcome> {
         let unknown = |why: &str| {
             Error::new(

@@ -31,7 +31,6 @@ use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, TryAcquireEr
 use tracing::field;
 
 pub use self::pending::PendingAppend;
-pub(crate) use self::pending::appended;
 use self::pending::{Proposal, Submission};
 use self::prerequisites::Prerequisites;
 use self::remote::RemoteAppends;

@@ -7,17 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, Result, StreamRef};
-use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiter};
-use duramen_shards::catalog::Catalog;
+use duramen_replication::shard::Shard;
+use duramen_shards::catalog::{Catalog, OwnBatch};
 use duramen_shards::cluster::Cluster;
 use duramen_shards::errors::corrupt;
 use duramen_shards::local::LocalNode;
 use duramen_types::batch::{self, Batch};
 use duramen_types::{AppendItem, Index};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-
-use crate::append::appended;
 
 /// The limits for batches that are proposed and not yet committed. Other appends to the shard queue after them.
 const MAX_IN_FLIGHT_BYTES: u64 = 8 << 20;
@@ -70,7 +67,7 @@ pub struct InFlight {
     /// The estimated size of the whole job.
     job_bytes: u64,
     /// Oldest first, with their sizes.
-    batches: VecDeque<(u64, oneshot::Receiver<std::result::Result<Outcome, NotProposed>>)>,
+    batches: VecDeque<(u64, OwnBatch)>,
     bytes: u64,
     next_check: u64,
 }
@@ -113,10 +110,8 @@ impl BulkAppends {
             self.wait_for_capacity(in_flight.job_bytes).await?;
             in_flight.next_check = self.copied + CHECK_BYTES;
         }
-        let (sender, outcome) = oneshot::channel();
         let bytes = u64::from(item.header.bytes);
-        self.shard.submit(Job::Append(item, Waiter::for_outcome(sender)));
-        in_flight.batches.push_back((bytes, outcome));
+        in_flight.batches.push_back((bytes, OwnBatch::propose(&self.shard, item)));
         in_flight.bytes += bytes;
         self.copied += bytes;
         while in_flight.bytes > MAX_IN_FLIGHT_BYTES || in_flight.batches.len() > MAX_IN_FLIGHT_BATCHES {
@@ -136,10 +131,9 @@ impl BulkAppends {
 
     /// Waits for the oldest batch in flight. If it fails, the later ones are abandoned.
     async fn commit_oldest(&self, in_flight: &mut InFlight) -> Result<()> {
-        let Some((bytes, outcome)) = in_flight.batches.pop_front() else { return Ok(()) };
+        let Some((bytes, batch)) = in_flight.batches.pop_front() else { return Ok(()) };
         in_flight.bytes -= bytes;
-        let outcome = self.catalog.outcome(in_flight.target.name.as_str(), outcome).await;
-        outcome.and_then(|outcome| appended(&in_flight.target, &outcome, 0)).map(drop).inspect_err(|_| {
+        self.catalog.wait_for_own(&in_flight.target, batch).await.inspect_err(|_| {
             in_flight.batches.clear();
             in_flight.bytes = 0;
         })

@@ -147,7 +147,7 @@ fn not_archived(stream: &StreamRef, offsets: Range<Offset>, when: &str) -> Error
     Error::new(Code::UnknownOutcome, message).with_more(More { appended: Some(offsets), ..More::default() })
 }
 
-pub(crate) fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> Result<Appended> {
+pub(super) fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> Result<Appended> {
     let ack = |first: Offset, time| Appended {
         first,
         next: first.plus(u64::from(records)),
