@@ -35,7 +35,7 @@ use self::response::{Response, Turns};
 use self::routing::Routing;
 use self::send_budget::SendBudget;
 pub use self::sessions::FetchSession;
-use self::sessions::{Session, Sessions};
+use self::sessions::{IncrementalSession, Sessions};
 use self::watchlist::{Resolve, Watchlist};
 use super::quirks::{ConnectionQuirks, Quirk};
 use super::{ErrorCode, Isolation, KafkaResult};
@@ -174,7 +174,7 @@ pub(crate) struct FetchState {
     quirks: Arc<ConnectionQuirks>,
     redirects: Redirects,
     /// The fetch session. A request takes it out, so a request that fails or is cancelled ends the session.
-    session: Mutex<Option<Session>>,
+    session: Mutex<Option<IncrementalSession>>,
 }
 
 #[derive(Debug)]

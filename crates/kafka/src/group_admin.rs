@@ -32,7 +32,7 @@ pub use self::messages::{
     PartitionOffset, ResetRequest, ResetTarget,
 };
 use self::plan::Planner;
-use self::positions::{Position, Positions};
+use self::positions::{GroupPosition, Positions};
 
 /// Fails unless the caller may use a group that has these topics.
 pub(crate) type CheckTopics<'a> = dyn Fn(&BTreeSet<StreamName>) -> Result<()> + Send + Sync + 'a;
@@ -103,7 +103,7 @@ impl GroupAdmin {
                 owners.extend(partitions.iter().map(|index| ((topic.as_str(), *index), &member.id)));
             }
         }
-        let describe = |position: &Position| {
+        let describe = |position: &GroupPosition| {
             let topic = position.partition.topic.name.as_str();
             PartitionOffset {
                 topic: topic.to_owned(),
@@ -171,16 +171,16 @@ impl GroupAdmin {
     }
 }
 
-fn summarise(group: &LiveGroup, positions: &[Position]) -> GroupInfo {
+fn summarise(group: &LiveGroup, positions: &[GroupPosition]) -> GroupInfo {
     let is_unread =
-        |position: &&Position| position.commit.is_none() && position.found.first < position.found.tail;
+        |position: &&GroupPosition| position.commit.is_none() && position.found.first < position.found.tail;
     GroupInfo {
         name: group.name.to_string(),
         state: group.state.clone(),
         protocol_type: group.protocol_type.clone(),
         member_count: group.member_count,
         topics: group.topics.iter().map(ToString::to_string).collect(),
-        lag_records: positions.iter().filter_map(Position::lag).reduce(u64::saturating_add),
+        lag_records: positions.iter().filter_map(GroupPosition::lag).reduce(u64::saturating_add),
         uncommitted_partitions: positions.iter().filter(is_unread).count() as u64,
         trimmed_records: positions
             .iter()

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::copier::{JOB, Pace, TURN_DURATION, Turn};
-use super::router::{Output, RouteError, Router};
+use super::router::{Output, RecordRouter, RouteError};
 use super::topic::PartitionJob;
 use super::{StreamRestores, partitioner};
 
@@ -42,7 +42,7 @@ pub(super) struct NewRecords {
     /// The inputs that have records left, each with a lower bound for the log time of its next batch.
     order: BTreeSet<(HybridTime, u32)>,
     copies: Vec<StreamId>,
-    router: Router,
+    router: RecordRouter,
 }
 
 impl NewRecords {
@@ -67,8 +67,8 @@ impl NewRecords {
         Self {
             inputs: jobs.iter().map(input).collect(),
             order: with_records.map(|(index, _)| (HybridTime::ZERO, index)).collect(),
-            copies: restored.iter().map(|job| job.copy).collect(),
-            router: Router {
+            copies: restored.iter().map(|job| job.id).collect(),
+            router: RecordRouter {
                 partitioner: keep.partitioner,
                 outputs: restored.iter().map(|job| Output::new(job.source_end, job.tail)).collect(),
                 batch_bytes: BATCH_BYTES

@@ -192,7 +192,7 @@ impl StreamRestores {
             .states()
             .query(&target, RunningRestore)
             .await?
-            .filter(|found| running.id == Some(found.copy))
+            .filter(|found| running.id == Some(found.id))
             .map(|found| found.job.spec.extension)
             .unwrap_or_default();
         if (&running.source, running.mode) == (&request.stream.name, request.effective_mode())
@@ -419,27 +419,27 @@ impl StreamRestores {
             .await?
             .filter(|running| id.is_none() || running.id == id)
             .ok_or_else(not_running)?;
-        let copy = running.id.ok_or_else(not_running)?;
+        let id = running.id.ok_or_else(not_running)?;
         let spec = self.states().query(stream, RunningRestore).await?.ok_or_else(not_running)?.job.spec;
         if let Some(RollbackRole::Member { root, .. }) = &spec.extension.role {
             let message =
                 format!("topic {stream} is being rolled back with topic {root}; cancel that restore instead");
             return Err(Error::new(Code::InvalidArgument, message));
         }
-        let partitions = Partitions::of_job(self, stream, copy).await?;
-        let rollback = RollbackJob::new(self, copy, &spec);
+        let partitions = Partitions::of_job(self, stream, id).await?;
+        let rollback = RollbackJob::new(self, id, &spec);
         let mut have_all_begun = Box::pin(rollback.have_members_begun()).await.unwrap_or(false);
         if let Some(partitions) = &partitions {
-            have_all_begun &= partitions.have_begun(copy).await.unwrap_or(false);
+            have_all_begun &= partitions.have_begun(id).await.unwrap_or(false);
         }
         let old_count = self.partition_count(stream).await?;
-        let cancel = |copy| self.catalog.change(stream, ControlOp::Restore(RestoreOp::Cancel(copy)));
-        cancel(copy)
+        let cancel = |id| self.catalog.change(stream, ControlOp::Restore(RestoreOp::Cancel(id)));
+        cancel(id)
             .await
             .map_err(|error| if error.code == Code::UnknownStream { not_running() } else { error })?;
         rollback.release_groups().await;
         if let Some(partitions) = partitions {
-            partitions.cancel(copy).await;
+            partitions.cancel(id).await;
             // The topic may have grown. If this fails, its leader creates the partitions.
             let _ = reconcile(&self.directory, stream).await;
             let count = spec.topic.as_ref().map_or(1, |restore| restore.topic.config.partitions);
@@ -457,7 +457,7 @@ impl StreamRestores {
         if !have_all_begun {
             self.archive_cancellation(stream).await?;
         }
-        self.describe_changed(stream, copy).await
+        self.describe_changed(stream, id).await
     }
 
     /// A partition that had no job yet has no trace of the cancellation, so its later records are safe only once that is archived.
@@ -496,12 +496,12 @@ impl StreamRestores {
 
     /// The known running restore of a name, including the other partitions of its topic.
     async fn running(&self, stream: &StreamRef) -> Result<Option<StreamRestore>> {
-        let Some(RunningJob { copy, job, tail }) = self.states().query(stream, RunningRestore).await? else {
+        let Some(RunningJob { id, job, tail }) = self.states().query(stream, RunningRestore).await? else {
             return Ok(None);
         };
-        let mut restore = describe_job(copy, &job, tail);
+        let mut restore = describe_job(id, &job, tail);
         if let Some(partitions) = Partitions::of(self, &job.spec) {
-            partitions.add_progress(copy, &mut restore).await?;
+            partitions.add_progress(id, &mut restore).await?;
         }
         Ok(Some(restore))
     }
@@ -542,8 +542,8 @@ impl ShardQuery for RestoredNames<'_> {
     }
 }
 
-fn describe_running(state: &ShardState, copy: StreamId) -> Option<StreamRestore> {
-    Some(describe_job(copy, state.restores().jobs().get(&copy)?, state.stream(copy)?.next))
+fn describe_running(state: &ShardState, id: StreamId) -> Option<StreamRestore> {
+    Some(describe_job(id, state.restores().jobs().get(&id)?, state.stream(id)?.next))
 }
 
 /// The facts about a restore that the audit trail records.

@@ -65,7 +65,7 @@ impl<'a> RollbackJob<'a> {
     /// Whether this is a member whose root has ended, or one that a deposed leader has started again after the decision.
     pub(super) async fn is_orphan(&self) -> Result<bool> {
         let Some(RollbackRole::Member { root, job }) = &self.spec.extension.role else { return Ok(false) };
-        let Some(root) = self.running(&self.named(root)).await?.filter(|running| running.copy == *job) else {
+        let Some(root) = self.running(&self.named(root)).await?.filter(|running| running.id == *job) else {
             return Ok(true);
         };
         let decided = root.job.spec.extension.decided;
@@ -119,7 +119,7 @@ impl<'a> RollbackJob<'a> {
         for topic in self.other_topics() {
             let Some(member) = self.member(&topic).await? else { return Ok(false) };
             if let Some(partitions) = Partitions::of(self.restores, &member.job.spec)
-                && !partitions.have_begun(member.copy).await?
+                && !partitions.have_begun(member.id).await?
             {
                 return Ok(false);
             }
@@ -163,7 +163,7 @@ impl<'a> RollbackJob<'a> {
         let Some(RollbackRole::Member { root, job }) = &self.spec.extension.role else { return Ok(false) };
         let root = &self.named(root);
         let state = self.restores.states().latest_of(root).await?;
-        let running = state.query(root, RunningRestore).filter(|running| running.copy == *job);
+        let running = state.query(root, RunningRestore).filter(|running| running.id == *job);
         let Some(decided) = running.and_then(|running| running.job.spec.extension.decided) else {
             return Ok(false);
         };

@@ -81,7 +81,7 @@ impl Output {
 }
 
 #[derive(Debug)]
-pub(super) struct Router {
+pub(super) struct RecordRouter {
     pub(super) partitioner: Option<Partitioner>,
     /// One for each restored partition.
     pub(super) outputs: Vec<Output>,
@@ -89,7 +89,7 @@ pub(super) struct Router {
     pub(super) batch_bytes: usize,
 }
 
-impl Router {
+impl RecordRouter {
     /// Routes a batch of the live partition `index`, except for its first `trimmed` records. Each record keeps its codec and its kind of
     /// timestamp. Returns the decompressed size, and a weight for each partition that it has reached.
     pub(super) fn route(&mut self, index: u32, batch: &Batch, trimmed: u64) -> Result<usize, RouteError> {
@@ -154,7 +154,7 @@ mod tests {
         let mut builder = BatchBuilder::new(Limits::default());
         (0..60).try_for_each(|number| builder.push_record(&record(number)))?;
         let outputs = stored.map(|tail| Output::new(Offset::new(10), Offset::new(tail))).into();
-        let mut router = Router { partitioner, outputs, batch_bytes: 150 };
+        let mut router = RecordRouter { partitioner, outputs, batch_bytes: 150 };
         router.route(4, &builder.finish(Options { compression: Codec::Zstd, ..Options::default() })?, 2)?;
         let mut routed = Vec::new();
         for (index, base, batch) in router.take_batches() {
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn records_of_two_appends_never_share_a_batch() {
         let outputs = vec![Output::new(Offset::ZERO, Offset::ZERO)];
-        let mut router = Router { partitioner: Some(Partitioner::Java), outputs, batch_bytes: 1 << 20 };
+        let mut router = RecordRouter { partitioner: Some(Partitioner::Java), outputs, batch_bytes: 1 << 20 };
         for numbers in [0..3, 3..4, 4..9] {
             let mut builder = BatchBuilder::new(Limits::default());
             numbers.for_each(|number| builder.push_record(&record(number)).unwrap());

@@ -65,24 +65,24 @@ impl Scheduler {
     /// Returns when the shard has no job.
     async fn run_jobs(&mut self) {
         while !self.shard.local_state().restores().jobs().is_empty() {
-            let Some(copy) = self.next_job() else {
+            let Some(id) = self.next_job() else {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
-            self.last = copy;
+            self.last = id;
             let shard = self.shard.clone();
             let turn = tokio::select! {
                 biased;
-                turn = self.take_turn(copy) => turn,
-                () = interrupted(&shard, copy) => continue,
+                turn = self.take_turn(id) => turn,
+                () = interrupted(&shard, id) => continue,
             };
             let result = match turn {
-                Ok(Turn::Complete) => self.finish(copy).await,
+                Ok(Turn::Complete) => self.finish(id).await,
                 Ok(Turn::Paused) => Ok(()),
                 Err(error) => Err(error),
             };
             if let Err(error) = result {
-                self.note_failure(copy, &error).await;
+                self.note_failure(id, &error).await;
             }
         }
     }
@@ -96,30 +96,30 @@ impl Scheduler {
         let state = self.shard.local_state();
         let now = Instant::now();
         let jobs = state.restores().jobs();
-        self.jobs.retain(|copy, _| jobs.contains_key(copy));
-        let mut order = jobs.range(self.last.next()..).chain(jobs.range(..=self.last)).map(|(copy, _)| *copy);
-        order.find(|copy| self.jobs.get(copy).is_none_or(|job| job.pace.rate.resume_at <= now))
+        self.jobs.retain(|id, _| jobs.contains_key(id));
+        let mut order = jobs.range(self.last.next()..).chain(jobs.range(..=self.last)).map(|(id, _)| *id);
+        order.find(|id| self.jobs.get(id).is_none_or(|job| job.pace.rate.resume_at <= now))
     }
 
-    async fn take_turn(&mut self, copy: StreamId) -> Result<Turn> {
+    async fn take_turn(&mut self, id: StreamId) -> Result<Turn> {
         let found =
-            self.shard.local_state().restores().jobs().get(&copy).map(|job| (job.spec.clone(), job.started));
+            self.shard.local_state().restores().jobs().get(&id).map(|job| (job.spec.clone(), job.started));
         let Some((spec, began)) = found else { return Ok(Turn::Paused) };
         let restores = &*self.restores;
-        let progress = self.jobs.entry(copy).or_insert_with(|| {
+        let progress = self.jobs.entry(id).or_insert_with(|| {
             let rate = share_of_rate(&spec, restores.local.description.shards);
             Progress::new(Pace::new(rate, restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate)))
         });
-        Driver::new(restores, &self.shard, &mut self.copier, progress, copy, &spec).run(began).await
+        Driver::new(restores, &self.shard, &mut self.copier, progress, id, &spec).run(began).await
     }
 
-    async fn finish(&self, copy: StreamId) -> Result<()> {
-        let Some(restore) = describe_running(&self.shard.local_state(), copy) else { return Ok(()) };
+    async fn finish(&self, id: StreamId) -> Result<()> {
+        let Some(restore) = describe_running(&self.shard.local_state(), id) else { return Ok(()) };
         let stream = &restore.stream;
-        let spec = self.shard.local_state().restores().jobs().get(&copy).map(|job| job.spec.clone());
-        let result = self.commit(RestoreOp::Finish(copy), stream).await;
+        let spec = self.shard.local_state().restores().jobs().get(&id).map(|job| job.spec.clone());
+        let result = self.commit(RestoreOp::Finish(id), stream).await;
         if let Some(spec) = spec.filter(|_| result.is_ok()) {
-            RollbackJob::new(&self.restores, copy, &spec).release_groups().await;
+            RollbackJob::new(&self.restores, id, &spec).release_groups().await;
         }
         let failure = result.as_ref().err().map(|error| error.code);
         if failure.is_none_or(Code::may_have_had_effect) {
@@ -141,9 +141,9 @@ impl Scheduler {
     }
 
     /// Delays the job's next turn, and reports an error that won't go away by itself.
-    async fn note_failure(&mut self, copy: StreamId, error: &Error) {
-        let restore = describe_running(&self.shard.local_state(), copy);
-        let Some((job, restore)) = self.jobs.get_mut(&copy).zip(restore) else { return };
+    async fn note_failure(&mut self, id: StreamId, error: &Error) {
+        let restore = describe_running(&self.shard.local_state(), id);
+        let Some((job, restore)) = self.jobs.get_mut(&id).zip(restore) else { return };
         let failing_for = job.failures.note(Instant::now());
         job.pace.rate.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         // An offset mismatch means that batches of an earlier turn or leader were committed late.
@@ -157,7 +157,7 @@ impl Scheduler {
         tracing::error!(stream = %restore.stream, %error, "a stream restore has stalled; retrying");
         let error = Some(stall_report(error));
         // If this fails, the next failure of the job is reported.
-        let _ = self.commit(RestoreOp::Report { copy, error }, &restore.stream).await;
+        let _ = self.commit(RestoreOp::Report { copy: id, error }, &restore.stream).await;
     }
 
     async fn commit(&self, op: RestoreOp, stream: &StreamRef) -> Result<()> {
@@ -172,8 +172,8 @@ fn share_of_rate(spec: &RestoreSpec, shards: u16) -> Option<NonZeroU64> {
 }
 
 /// Waits until the job has ended, or another node leads the shard.
-async fn interrupted(shard: &Shard, copy: StreamId) {
-    while shard.is_leader() && shard.local_state().restores().jobs().contains_key(&copy) {
+async fn interrupted(shard: &Shard, id: StreamId) {
+    while shard.is_leader() && shard.local_state().restores().jobs().contains_key(&id) {
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -31,8 +31,8 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The running job of one partition.
 #[derive(Debug)]
 pub(super) struct PartitionJob {
-    pub(super) copy: StreamId,
-    /// The id of the parent job, which is `copy` for partition 0.
+    pub(super) id: StreamId,
+    /// The id of the parent job, which is `id` for partition 0.
     parent: StreamId,
     pub(super) restore: StreamRestore,
     /// The end of the source's records, and the tail of the copy.
@@ -75,7 +75,7 @@ impl<'a> Partitions<'a> {
     ) -> Result<Option<Self>> {
         let running = restores.states().query(stream, RunningRestore).await?;
         Ok(running
-            .filter(|running| running.copy == id)
+            .filter(|running| running.id == id)
             .and_then(|running| Self::of(restores, &running.job.spec)))
     }
 
@@ -90,11 +90,11 @@ impl<'a> Partitions<'a> {
 
     /// A partition's running job.
     fn job(&self, states: &TopicStates<'_>, index: u32) -> Option<PartitionJob> {
-        let RunningJob { copy, job, tail } = states.query(&self.target(index), RunningRestore)?;
-        let restore = describe_job(copy, &job, tail);
+        let RunningJob { id, job, tail } = states.query(&self.target(index), RunningRestore)?;
+        let restore = describe_job(id, &job, tail);
         Some(PartitionJob {
-            copy,
-            parent: job.spec.topic.as_ref()?.parent.unwrap_or(copy),
+            id,
+            parent: job.spec.topic.as_ref()?.parent.unwrap_or(id),
             restore: if index == 0 { restore } else { as_totals(&job.spec, restore) },
             source_end: job.spec.end,
             tail,
@@ -211,7 +211,7 @@ impl<'a> Partitions<'a> {
             totals.discarded += discarded.end.since(discarded.start);
         }
         if let Some(keep) = self.parent.extension.keep_new {
-            let Some(own) = self.job(&self.states(1).await?, 0).filter(|job| job.copy == id) else {
+            let Some(own) = self.job(&self.states(1).await?, 0).filter(|job| job.id == id) else {
                 return Ok(false);
             };
             let all: Vec<_> = [own].into_iter().chain(jobs).collect();
@@ -264,7 +264,7 @@ impl<'a> Partitions<'a> {
     }
 
     async fn end(&self, jobs: &[PartitionJob], op: fn(StreamId) -> RestoreOp) -> Result<()> {
-        commit_all(self.restores, jobs.iter().map(|job| (job.restore.stream.clone(), op(job.copy))).collect())
+        commit_all(self.restores, jobs.iter().map(|job| (job.restore.stream.clone(), op(job.id))).collect())
             .await
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Partitions {
 
 /// What one pass knows before it reads any records.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Plan {
+pub(super) struct PassFacts {
     limits: Limits,
     partitions: Partitions,
     /// The value of [`Partitions::appended`] at which a response would have `min_bytes`.
@@ -94,9 +94,9 @@ impl Limits {
     }
 
     /// Begins a pass. `enough` comes from the request's last [`Cause::Records`], and is 0 at first.
-    pub(super) fn plan(self, partitions: Partitions, enough: u64, now: Duration) -> Plan {
+    pub(super) fn plan(self, partitions: Partitions, enough: u64, now: Duration) -> PassFacts {
         let Partitions { is_empty, has_error, has_read_replica, .. } = partitions;
-        Plan {
+        PassFacts {
             limits: self,
             partitions,
             enough,
@@ -106,16 +106,16 @@ impl Limits {
     }
 }
 
-impl Plan {
+impl PassFacts {
     /// Whether the pass attempts a response.
     pub(super) const fn should_attempt(&self) -> bool {
         self.is_due || self.partitions.appended >= self.enough
     }
 }
 
-/// Ends a pass. `now` is the time after the attempt, which exists if [`Plan::should_attempt`] holds.
-pub(super) fn decide(plan: &Plan, attempt: Option<Attempt>, now: Duration) -> Decision {
-    let Plan { limits, partitions, enough, is_due, is_patient } = *plan;
+/// Ends a pass. `now` is the time after the attempt, which exists if [`PassFacts::should_attempt`] holds.
+pub(super) fn decide(plan: &PassFacts, attempt: Option<Attempt>, now: Duration) -> Decision {
+    let PassFacts { limits, partitions, enough, is_due, is_patient } = *plan;
     let Some(attempt) = attempt else {
         return Decision::Wait(Cause::Records { enough }, limits.deadline);
     };

@@ -41,7 +41,7 @@ pub(crate) struct Sessions {
 
 /// What a connection keeps from one fetch to the next.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct IncrementalSession {
     pub(crate) watchlist: Watchlist,
     /// 0 if the client sends full requests.
     id: i32,
@@ -61,10 +61,10 @@ impl Sessions {
     /// Applies a request to the connection's `previous` session. Returns `None` if the request is to be served on its own.
     pub(crate) fn apply<'a>(
         &self,
-        previous: Option<Session>,
+        previous: Option<IncrementalSession>,
         request: &FetchSession<'_>,
         positions: impl ExactSizeIterator<Item = (&'a str, i32, Position)> + Clone,
-    ) -> KafkaResult<Option<Session>> {
+    ) -> KafkaResult<Option<IncrementalSession>> {
         let FetchSession::Continue { id, epoch, forgotten } = request else {
             return Ok(self.begin(previous, matches!(request, FetchSession::Begin), positions));
         };
@@ -85,16 +85,16 @@ impl Sessions {
 
     fn begin<'a>(
         &self,
-        previous: Option<Session>,
+        previous: Option<IncrementalSession>,
         wants_id: bool,
         positions: impl ExactSizeIterator<Item = (&'a str, i32, Position)> + Clone,
-    ) -> Option<Session> {
+    ) -> Option<IncrementalSession> {
         if !wants_id && positions.len() < MIN_COMPARED_PARTITIONS {
             return None;
         }
         let new = || {
             let share = Arc::clone(&self.partitions).try_acquire_many_owned(0).ok()?;
-            Some(Session { watchlist: Watchlist::new(), id: 0, next_epoch: 1, named: None, share })
+            Some(IncrementalSession { watchlist: Watchlist::new(), id: 0, next_epoch: 1, named: None, share })
         };
         let mut session = previous.filter(|previous| previous.id == 0 && !wants_id).or_else(new)?;
         self.reserve(&mut session, positions.clone())?;
@@ -105,10 +105,10 @@ impl Sessions {
         Some(session)
     }
 
-    /// Reserves memory as if all partitions of the request were new. [`Session::finish`] returns the rest.
+    /// Reserves memory as if all partitions of the request were new. [`IncrementalSession::finish`] returns the rest.
     fn reserve<'a>(
         &self,
-        session: &mut Session,
+        session: &mut IncrementalSession,
         mut positions: impl ExactSizeIterator<Item = (&'a str, i32, Position)>,
     ) -> Option<()> {
         let count = u32::try_from(positions.len()).ok()?;
@@ -117,7 +117,7 @@ impl Sessions {
     }
 }
 
-impl Session {
+impl IncrementalSession {
     /// Turns the results for the active partitions, which are `items`, into the response to the request.
     pub(crate) fn finish(&mut self, directory: &Directory, items: &Items<Position>, fetched: &mut Fetched) {
         drop(self.share.split(self.share.num_permits() - self.watchlist.size()));

@@ -13,7 +13,7 @@ use duramen_streams::topics::past::{PastViews, View};
 use duramen_types::kafka::GroupId;
 use duramen_types::{HybridTime, Offset, RestoreMode, StreamId, StreamName};
 
-use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
+use super::positions::{GroupPosition, JUST_BEFORE, Positions, partitions_before};
 
 /// Each view holds the state of every shard.
 const MAX_VIEWS: usize = 8;
@@ -95,7 +95,7 @@ fn previous_moment(state: &ShardState, topic: &StreamRef) -> Option<HybridTime> 
 }
 
 /// Describes the last of `versions`. `earlier` has the partitions at the time from which records count.
-fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<Vec<Appended>> {
+fn appended(versions: &[(View, Vec<GroupPosition>)], earlier: &[GroupPosition]) -> Option<Vec<Appended>> {
     let (view, partitions) = versions.last()?;
     let then = |index: usize| earlier.get(index).filter(|then| then.found.id == partitions[index].found.id);
     let may_be_restored = partitions.first().is_some_and(|first| {
@@ -104,7 +104,7 @@ fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<
             view.read_replica(&first.found.shard, |state| RestoreTime::of(state, first.found.id, created));
         then(0).is_none() && !matches!(restored, RestoreTime::Known(HybridTime::ZERO))
     });
-    let describe = |(index, Position { found, .. }): (usize, &Position)| {
+    let describe = |(index, GroupPosition { found, .. }): (usize, &GroupPosition)| {
         // A revert keeps the records' log times, so it doesn't count as a restore above.
         let has_gap =
             || view.read_replica(&found.shard, |state| !state.layout(found.id).reverted().is_empty());
@@ -115,7 +115,7 @@ fn appended(versions: &[(View, Vec<Position>)], earlier: &[Position]) -> Option<
             }
             None => Range::default(),
         };
-        let shared = |(view, newer): &(View, Vec<Position>)| {
+        let shared = |(view, newer): &(View, Vec<GroupPosition>)| {
             view.read_replica(&found.shard, |state| {
                 state.lineage().shared_end(found.id, newer.get(index)?.found.id)
             })

@@ -13,7 +13,7 @@ use duramen_types::{HybridTime, Offset, StreamName, counted};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
-use super::positions::{JUST_BEFORE, Position, Positions, partitions_before};
+use super::positions::{GroupPosition, JUST_BEFORE, Positions, partitions_before};
 use super::{CheckTopics, GroupReset, OffsetChange, ResetRequest, ResetTarget, unknown_group};
 use crate::offsets::{ResetOffset, topic_of};
 
@@ -35,8 +35,8 @@ impl Choice {
 
     /// Translates an offset that the partition had in the past.
     fn from_past(
-        now: &Position,
-        then: &Position,
+        now: &GroupPosition,
+        then: &GroupPosition,
         CommittedOffset { offset, metadata }: CommittedOffset,
     ) -> Self {
         let first = now.found.first;
@@ -92,7 +92,7 @@ impl Planner<'_> {
                 return Err(invalid(format!("topic {name} has no partition {index}")));
             }
             // Only the partitions with a mirrored cursor would reject their commits.
-            for Position { partition, found, .. } in &positions {
+            for GroupPosition { partition, found, .. } in &positions {
                 if found.state.get().mirrors().owns_cursor(found.id, &id.name) {
                     return Err(mirrored(&partition.stream));
                 }
@@ -145,7 +145,7 @@ impl Planner<'_> {
         id: &GroupId,
         time: HybridTime,
         check: &CheckTopics<'_>,
-    ) -> Result<Vec<Position>> {
+    ) -> Result<Vec<GroupPosition>> {
         let view = self.past.at(time, async {}).await?;
         let past = Positions::new(self.directory, &view);
         let topics = past.topics_of(id);
@@ -164,7 +164,7 @@ impl Planner<'_> {
         id: &GroupId,
         known: Option<BTreeSet<StreamName>>,
         request: &ResetRequest,
-        earlier: &[Position],
+        earlier: &[GroupPosition],
         warnings: &mut Vec<String>,
     ) -> Result<BTreeSet<StreamName>> {
         let live = Positions::new(self.directory, self.present);
@@ -199,9 +199,9 @@ impl Planner<'_> {
     /// `positions` has all partitions of one topic.
     async fn choose(
         &self,
-        positions: &[Position],
+        positions: &[GroupPosition],
         to: ResetTarget,
-        earlier: &[Position],
+        earlier: &[GroupPosition],
     ) -> Result<Vec<Choice>> {
         let each = positions.iter();
         match to {
@@ -211,7 +211,7 @@ impl Planner<'_> {
             ResetTarget::Time(time) => self.offsets_at(positions, time).await,
             ResetTarget::Timestamp(time) => {
                 let millis = time.as_micros().div_ceil(1000).cast_signed();
-                let lookups = each.map(|Position { partition, found, .. }| {
+                let lookups = each.map(|GroupPosition { partition, found, .. }| {
                     let record = self.reads.find_timestamp(
                         found.state.shard(),
                         &partition.stream,
@@ -225,8 +225,8 @@ impl Planner<'_> {
             }
             ResetTarget::AsOf(_) => {
                 let earlier = BTreeMap::from_iter(earlier.iter().map(|then| (&then.partition.stream, then)));
-                let choose = |now: &Position| match earlier.get(&now.partition.stream) {
-                    Some(then @ Position { commit: Some((commit, _)), .. }) => {
+                let choose = |now: &GroupPosition| match earlier.get(&now.partition.stream) {
+                    Some(then @ GroupPosition { commit: Some((commit, _)), .. }) => {
                         Choice::from_past(now, then, commit.clone())
                     }
                     // Without an offset, `auto.offset.reset=latest` would skip everything since that time.
@@ -245,12 +245,12 @@ impl Planner<'_> {
     }
 
     /// The first offsets that were appended at `time` or later, in all partitions of one topic.
-    async fn offsets_at(&self, positions: &[Position], time: HybridTime) -> Result<Vec<Choice>> {
+    async fn offsets_at(&self, positions: &[GroupPosition], time: HybridTime) -> Result<Vec<Choice>> {
         if time > self.directory.local.clock.cluster_time().max(self.directory.local.latest_time()) {
             return Err(Error::new(Code::FutureTime, "the time is in the future; check its time zone"));
         }
         let before = time.before(JUST_BEFORE);
-        let Some(Position { partition, found, .. }) = positions.first() else { return Ok(Vec::new()) };
+        let Some(GroupPosition { partition, found, .. }) = positions.first() else { return Ok(Vec::new()) };
         let created = positions[0].created().unwrap_or(HybridTime::MAX);
         if before
             >= self
@@ -259,7 +259,7 @@ impl Planner<'_> {
                 .get(&self.reads.as_of, &found.state, &partition.stream, found.id, created)
                 .await
         {
-            let lookups = positions.iter().map(|Position { partition, found, .. }| {
+            let lookups = positions.iter().map(|GroupPosition { partition, found, .. }| {
                 self.reads
                     .first_original_after(
                         found.state.shard(),
@@ -274,7 +274,7 @@ impl Planner<'_> {
         }
         // The restored records have new log times, but their offsets are those of the past.
         let earlier = partitions_before(self.directory, self.past, &partition.topic, time).await?;
-        let choose = |now: &Position| match earlier.get(now.partition.index as usize) {
+        let choose = |now: &GroupPosition| match earlier.get(now.partition.index as usize) {
             Some(then) => Choice::from_past(
                 now,
                 then,
@@ -291,9 +291,12 @@ impl Planner<'_> {
 }
 
 /// Runs one lookup by time for each position.
-async fn look_up(positions: &[Position], lookups: Vec<BoxFuture<'_, Result<Offset>>>) -> Result<Vec<Choice>> {
+async fn look_up(
+    positions: &[GroupPosition],
+    lookups: Vec<BoxFuture<'_, Result<Offset>>>,
+) -> Result<Vec<Choice>> {
     let offsets: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_PARTITIONS).try_collect().await?;
-    let choose = |(position, offset): (&Position, Offset)| {
+    let choose = |(position, offset): (&GroupPosition, Offset)| {
         let follows_trim = offset == position.found.first && offset > Offset::ZERO;
         Choice {
             warning: follows_trim.then_some("records from after that time may have been trimmed"),

@@ -16,13 +16,13 @@ use crate::offsets::{read_cursor, topic_of};
 pub(super) const JUST_BEFORE: Duration = Duration::from_micros(1);
 
 #[derive(Debug)]
-pub(super) struct Position {
+pub(super) struct GroupPosition {
     pub(super) partition: Partition,
     pub(super) found: Located,
     pub(super) commit: Option<(CommittedOffset, HybridTime)>,
 }
 
-impl Position {
+impl GroupPosition {
     pub(super) fn offset(&self) -> Option<Offset> {
         self.commit.as_ref().map(|(commit, _)| commit.offset)
     }
@@ -50,18 +50,19 @@ impl<'a> Positions<'a> {
     }
 
     /// The partitions in order, without commits. A topic that doesn't exist has none.
-    pub(super) fn partitions(&self, topic: &StreamRef) -> Result<Vec<Position>> {
+    pub(super) fn partitions(&self, topic: &StreamRef) -> Result<Vec<GroupPosition>> {
         let count = self.0.local_topic(topic).map_or(0, |topic| topic.partitions);
-        let find = |partition| Ok(Position { found: self.0.local(&partition)?, partition, commit: None });
+        let find =
+            |partition| Ok(GroupPosition { found: self.0.local(&partition)?, partition, commit: None });
         (0..count).map(|index| find(Partition::new(topic, index))).collect()
     }
 
-    pub(super) fn of_group(&self, id: &GroupId, topics: &BTreeSet<StreamName>) -> Result<Vec<Position>> {
+    pub(super) fn of_group(&self, id: &GroupId, topics: &BTreeSet<StreamName>) -> Result<Vec<GroupPosition>> {
         let mut positions = Vec::new();
         for name in topics {
             positions.extend(self.partitions(&topic_of(id, name))?);
         }
-        for Position { found, commit, .. } in &mut positions {
+        for GroupPosition { found, commit, .. } in &mut positions {
             *commit = read_cursor(found, &id.name);
         }
         Ok(positions)
@@ -83,7 +84,7 @@ pub(super) async fn partitions_before(
     past: &PastViews,
     topic: &StreamRef,
     time: HybridTime,
-) -> Result<Vec<Position>> {
+) -> Result<Vec<GroupPosition>> {
     let view = past.at(time.before(JUST_BEFORE), async {}).await?;
     if directory.lookup(&view).query(topic, RestoreStart)?.is_some() {
         let message = format!(

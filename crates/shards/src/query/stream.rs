@@ -100,15 +100,15 @@ impl StreamQuery for RestoreStart {
     type Response = Option<HybridTime>;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
-        let copy = state.restores().of_name(&stream.tenant, &stream.name)?;
-        Some(state.restores().jobs().get(&copy)?.started)
+        let id = state.restores().of_name(&stream.tenant, &stream.name)?;
+        Some(state.restores().jobs().get(&id)?.started)
     }
 }
 
 #[derive(Debug, Clone)]
 pub struct RunningJob {
     /// The id of the job, and of its hidden stream.
-    pub copy: StreamId,
+    pub id: StreamId,
     pub job: Restore,
     /// The tail of the hidden stream.
     pub tail: Offset,
@@ -122,8 +122,8 @@ impl StreamQuery for RunningRestore {
     type Response = Option<RunningJob>;
 
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
-        let copy = state.restores().of_name(&stream.tenant, &stream.name)?;
-        let job = state.restores().jobs().get(&copy)?.clone();
-        Some(RunningJob { copy, job, tail: state.stream(copy)?.next })
+        let id = state.restores().of_name(&stream.tenant, &stream.name)?;
+        let job = state.restores().jobs().get(&id)?.clone();
+        Some(RunningJob { id, job, tail: state.stream(id)?.next })
     }
 }

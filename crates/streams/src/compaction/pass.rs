@@ -26,7 +26,7 @@ use crate::topics::lookup::Directory;
 use crate::topics::reconciler::is_outdated;
 
 /// The result of a scan.
-struct Plan {
+struct PassPlan {
     end: Offset,
     whole_entries_end: Offset,
     records: u64,
@@ -159,7 +159,7 @@ impl Passes {
         self.write(stream, plan).await
     }
 
-    async fn scan(&self, stream: &Candidate, due: DuePass) -> Result<Plan> {
+    async fn scan(&self, stream: &Candidate, due: DuePass) -> Result<PassPlan> {
         let DuePass { end, whole_entries_end, .. } = due;
         let local = &self.directory.local;
         // The scratch file may take half of the space that the WAL could still use.
@@ -199,7 +199,7 @@ impl Passes {
         let end = input.offsets.end;
         let splits_entry =
             whole_entries_end < end || stream.layout.piece_at(end).time == input.last_dirty_time;
-        Ok(Plan {
+        Ok(PassPlan {
             end,
             whole_entries_end: whole_entries_end.min(end),
             records: input.records,
@@ -219,8 +219,8 @@ impl Passes {
         })
     }
 
-    async fn write(&mut self, stream: &Candidate, plan: Plan) -> Result<()> {
-        let Plan { end, whole_entries_end, removed, log_time, .. } = plan;
+    async fn write(&mut self, stream: &Candidate, plan: PassPlan) -> Result<()> {
+        let PassPlan { end, whole_entries_end, removed, log_time, .. } = plan;
         let source_bytes = self.bytes_before(stream, end).await?;
         let first = stream.offsets.start;
         let previous = stream.image.as_ref().map(|image| image.id);

@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep};
 
 use self::backlog::Backlog;
 use self::budget::{Account, Budget};
-use self::plan::Plan;
+use self::plan::CatchUpPlan;
 use self::throttle::PollThrottle;
 use self::window::Window;
 use super::miss::Miss;
@@ -132,7 +132,7 @@ impl CatchUps {
 #[derive(Debug)]
 struct State {
     /// `None` while no partition is cold.
-    plan: Option<Plan>,
+    plan: Option<CatchUpPlan>,
     /// The number of open requests.
     requests: usize,
     /// The end of the last request, if there was one.
@@ -152,7 +152,7 @@ impl State {
             Some(plan) => plan.release_omitted(),
             None => {}
         }
-        self.plan.iter_mut().filter(|_| is_contended).for_each(Plan::end_long_turn);
+        self.plan.iter_mut().filter(|_| is_contended).for_each(CatchUpPlan::end_long_turn);
         self.is_swept = self.plan.is_some();
         self.is_swept
     }
@@ -208,7 +208,7 @@ impl CatchUp {
             swept.lock().push(Arc::downgrade(&self.state));
         }
         let account = || Account::open(Arc::clone(budget), self.tenant.clone(), Arc::clone(&self.changed));
-        let plan = state.plan.get_or_insert_with(|| Plan::new(Window::new(account())));
+        let plan = state.plan.get_or_insert_with(|| CatchUpPlan::new(Window::new(account())));
         let key = (miss.extent.shard.id(), miss.extent.stream);
         plan.backlogs.entry(key).or_insert_with(|| Backlog::new(miss, offsets));
         Ok(())
@@ -216,12 +216,12 @@ impl CatchUp {
 
     /// An upper bound for the bytes that [`Self::take`] could return for the last request.
     pub fn ready_bytes(&self) -> usize {
-        self.state.lock().plan.as_ref().map_or(0, Plan::ready_bytes)
+        self.state.lock().plan.as_ref().map_or(0, CatchUpPlan::ready_bytes)
     }
 
     /// Whether waiting would give the last request more records.
     pub fn is_loading(&self) -> bool {
-        self.state.lock().plan.as_ref().is_some_and(Plan::is_loading)
+        self.state.lock().plan.as_ref().is_some_and(CatchUpPlan::is_loading)
     }
 
     /// Returns the batches that are ready for each request.

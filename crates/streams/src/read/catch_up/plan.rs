@@ -30,12 +30,12 @@ const MAX_SCANNED_SEGMENTS: usize = 64;
 const WINDOW_BYTES_PER_SLICE: usize = 4 << 10;
 
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct CatchUpPlan {
     pub(super) backlogs: BTreeMap<StreamKey, Backlog>,
     window: Window,
 }
 
-impl Plan {
+impl CatchUpPlan {
     pub(super) const fn new(window: Window) -> Self {
         Self { backlogs: BTreeMap::new(), window }
     }
