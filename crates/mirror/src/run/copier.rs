@@ -124,6 +124,7 @@ impl Lane<'_> {
             }));
         }
         self.append(appends, &mut results).await?;
+        debug_assert_eq!(results.len(), partitions.len(), "each partition has one result, in the same order");
         Ok(results)
     }
 
@@ -249,6 +250,7 @@ impl Lane<'_> {
     ) -> Result<Advance> {
         fetched.batches.retain(|(batch, _)| batch.offsets.end > position.tail);
         let end = fetched.end().unwrap_or(position.tail);
+        assert!(fetched.end() <= Some(fetched.stable), "{partition}: a copy must have no undecided record");
         let now = SystemClock::new().now();
         let records: u64 = fetched.batches.iter().map(|(batch, _)| u64::from(batch.count)).sum();
         let is_late = position
@@ -396,6 +398,8 @@ fn moved_to(
     mark: SourceMark,
     batches: Vec<bytes::Bytes>,
 ) -> Advance {
+    // An append that didn't advance the tail would store a mark for offsets that it doesn't describe.
+    assert!(end > position.tail, "{partition}: an append from {} ends at {end}", position.tail);
     let append = CopiedBatches {
         stream: partition.stream(),
         id: position.stream,

@@ -241,8 +241,16 @@ impl<'a> Cycles<'a> {
         Ok(watermarks)
     }
 
+    /// Stores the cycle's group offsets, trims and sync point. Every partition must be copied up to its watermark.
     async fn finish(&mut self, cycle: Cycle) -> Result<MirrorStatus> {
         let Session { config, mirror, positions, .. } = self.session;
+        let tails = positions.tails();
+        for (partition, watermark) in &cycle.watermarks {
+            assert!(
+                tails.get(partition) >= Some(watermark),
+                "{partition}: a sync point must cover only copied records"
+            );
+        }
         for updates in
             self.cursors.plan(config, &cycle.groups, &self.view.topics, &cycle.watermarks, cycle.time)
         {
