@@ -77,7 +77,7 @@ pub struct TornTopic {
     pub tenant: String,
     /// The topic's name.
     pub topic: String,
-    /// The same code as in the `topic_disagreements` of a restore.
+    /// The kind of disagreement, with the codes of a restore's `topic_disagreements`.
     pub kind: &'static str,
     /// The partitions that disagreed with partition 0.
     pub partitions: Vec<u32>,

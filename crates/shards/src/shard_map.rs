@@ -19,7 +19,7 @@ use crate::query::{ShardQuery, StreamQuery};
 #[derive(Debug, Clone)]
 pub enum ShardRef {
     Local(Arc<Shard>),
-    /// They go through the [router](crate::router).
+    /// This node lacks the shard, so its operations go through the [router](crate::router).
     Remote(ShardId),
 }
 

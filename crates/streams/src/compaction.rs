@@ -44,7 +44,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const INTERRUPTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A failed pass waits for as long as its stream has been failing, up to this limit. Each abandoned image stays in the archive.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(6 * 3600);
-/// The same limit for a pass that has written nothing.
+/// The longest retry delay of a pass that has written nothing.
 const MAX_READ_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// A transient error is reported once it has lasted for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
@@ -167,7 +167,7 @@ async fn interrupted(shard: &Shard, stream: &Candidate) {
     }
 }
 
-/// It is false while that is unknown, or irrelevant because this node has no topic.
+/// Whether a client has written since the last cluster restore. Returns false if no shard responds, or if this node has no topic.
 async fn is_written_to(directory: &Directory) -> bool {
     let local = &directory.local;
     if local.shards.data_replicas().iter().all(|shard| shard.local_state().kafka().topics.stored().is_empty())

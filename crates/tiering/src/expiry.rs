@@ -34,7 +34,7 @@ pub(crate) use self::survey::is_first_segment;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The delay between noting a segment as unneeded and deleting it.
 pub(crate) const DELETION_DELAY: Duration = DAY.saturating_mul(7);
-/// The same after an `erase` command. Bucket replicas and nodes first receive the new objects.
+/// The deletion delay after an `erase` command. Bucket replicas and nodes first receive the new objects.
 pub(crate) const HURRIED_DELETION_DELAY: Duration = DAY;
 
 /// The options of an expiry run.
@@ -56,7 +56,7 @@ pub struct Options<'a> {
 pub enum Trigger {
     /// An operator or a scheduled job. Nodes then stop hosting runs, so that stopping the job stops all deletion.
     Job,
-    /// The same, and it enables merging.
+    /// A job that also enables merging.
     EnableMerging,
     /// An operator who enables merging, and leaves the following runs to a node.
     EnableHosting,
@@ -125,7 +125,7 @@ pub(crate) struct Expiry {
     pub report: Report,
     pub floor: Floor,
     pub was_hosted: bool,
-    /// It has every hold, branch and instant restore that existed when `floor` was written.
+    /// Every hold, branch and instant restore that existed when `floor` was written.
     pub inventory: Inventory,
     pub rejected: Option<Rejected>,
     /// The changed notes. A dry run and the first run with a window don't write them.

@@ -140,7 +140,7 @@ impl ManifestLog {
         self.follow(self.shared.horizons.check(self.store()).await?.as_deref()).await
     }
 
-    /// The same for a horizon that was just read.
+    /// Switches to the base of a horizon that the caller has just read.
     pub(crate) async fn follow(&self, floor: Option<&Floor>) -> Result<()> {
         if self.base_in(floor).as_ref().map(Arc::as_ptr) == self.state().base.as_ref().map(Arc::as_ptr) {
             return Ok(());

@@ -75,7 +75,7 @@ impl NeededObject {
 enum Location {
     /// An earlier run has downloaded and verified it.
     Disk,
-    /// It is prefetched, but not verified.
+    /// The object is prefetched, but not verified.
     Memory(Bytes),
     Archive,
 }

@@ -24,7 +24,7 @@ pub(crate) struct Response {
     pub(crate) parts: Vec<Bytes>,
     /// The frame's shares of the node's send budgets.
     pub(crate) reservations: Vec<OwnedSemaphorePermit>,
-    /// It has records from the archive.
+    /// Whether the response has records from the archive.
     pub(crate) is_cold: bool,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Context {
     metrics: Arc<Metrics>,
     /// `None` before the authentication.
     session: Option<Arc<Session>>,
-    /// It lasts until the response is encoded.
+    /// The request's span, which lasts until the response is encoded.
     pub(super) span: Span,
     first_error: OnceLock<ErrorCode>,
 }

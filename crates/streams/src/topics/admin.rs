@@ -29,7 +29,7 @@ const TOPIC_ID_PREFIX: u64 = u64::from_be_bytes(*b"topic\0\0\0");
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TopicInfo {
-    /// It is nil after a dry run of a creation.
+    /// The topic's id, which is nil after a dry run of a creation.
     pub id: Uuid,
     pub partitions: u32,
     /// All Kafka settings, including those that have their default.

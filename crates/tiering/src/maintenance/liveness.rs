@@ -194,7 +194,7 @@ pub(super) struct Liveness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SnapshotUse {
     None,
-    /// It only shortens replays within the retention window.
+    /// The snapshot only shortens replays within the retention window.
     Shortcut,
     /// A root's state is rebuilt from it: today's, or that of any horizon of the last week.
     Required,

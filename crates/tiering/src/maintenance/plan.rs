@@ -177,7 +177,8 @@ impl Planner<'_> {
         }
     }
 
-    /// It reads the entry table, because the stream pages lack duplicates and rejected batches.
+    /// Whether the segment has a batch that no root keeps. This reads the entry table, because the stream pages lack duplicates and
+    /// rejected batches.
     async fn has_dead_batch(&self, segment: &ViewRow) -> std::result::Result<bool, HistoryError> {
         let reader = self.expiry.inventory.history.open(segment).await?;
         for page in 0..reader.index().entry_pages() {

@@ -42,7 +42,7 @@ struct Bases {
 
 /// The state of the segments that have taken over another segment's entries.
 enum Replacement {
-    /// Their hashes match, or they have expired.
+    /// Each of the segments matches its hash, or has expired.
     Intact,
     /// An operator has accepted the loss of one. Its inputs stay, because they are the only copies.
     Lost,
