@@ -349,7 +349,9 @@ impl ClosedTimeSearch {
             if !usable {
                 self.beyond.entry(item.shard).or_insert_with(|| key.clone());
             }
-            if let Some(closed) = self.closed.get_mut(&item.shard).filter(|_| usable) {
+            if let Some(closed) = self.closed.get_mut(&item.shard)
+                && usable
+            {
                 *closed = item.closed.max(*closed);
                 self.missing.remove(&item.shard);
             }

@@ -358,7 +358,9 @@ impl OpenGroup<'_> {
         }
         let result = call(&mut loaded.group, directory.local.uptime());
         let Loaded { group, subscriptions, .. } = &mut *loaded;
-        if let Some((change, membership)) = group.unsaved().filter(|_| self.key.as_of.is_none()) {
+        if let Some((change, membership)) = group.unsaved()
+            && self.key.as_of.is_none()
+        {
             Box::pin(subscriptions.follow(directory, tenant, membership)).await;
             let generation = membership.generation;
             let members = membership.members.len();

@@ -216,7 +216,9 @@ impl RestartWatch {
                     .is_some_and(|listed| listed.get().cast_signed() == offset && listed != owners.tail);
                 owners.has_used_listed |= is_listed;
                 owners.continued += usize::from(!is_listed);
-                settled.extend((owners.continued >= owners.members.len()).then_some(partition));
+                if owners.continued >= owners.members.len() {
+                    settled.push(partition);
+                }
             }
         }
         for (partition, offset, owners) in suspicious {
@@ -231,7 +233,9 @@ impl RestartWatch {
                     .open(member)
                     .step(|group, _| group.membership().members.contains_key(&member.1))
                     .await?;
-                remaining.extend(is_member.then_some(member));
+                if is_member {
+                    remaining.push(member);
+                }
             }
             if remaining.len() > owners.continued {
                 for member in remaining.into_iter().filter(may_skip) {

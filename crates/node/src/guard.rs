@@ -171,7 +171,7 @@ impl Guard {
 
     /// The token, if its restrictions are enforced.
     fn enforced(&self) -> Option<&Token> {
-        self.token().filter(|_| self.node().access().store.mode == Tokens::Require)
+        if self.node().access().store.mode == Tokens::Require { self.token() } else { None }
     }
 
     /// Whether the caller's token satisfies `predicate`, or tokens are not enforced.
@@ -239,15 +239,18 @@ impl Guard {
 
     /// Counts the call against the tenant's limit. Full administrators are exempt, so they can reach a tenant that is locked out.
     fn count_call(&self, tenant: &TenantName) -> Result<()> {
-        let call_permit =
-            self.0.call_permit.as_ref().filter(|_| !self.token().is_some_and(Token::is_full_admin));
-        call_permit.map_or(Ok(()), |call_permit| call_permit.assign(tenant))
+        if self.token().is_some_and(Token::is_full_admin) {
+            return Ok(());
+        }
+        self.0.call_permit.as_ref().map_or(Ok(()), |call_permit| call_permit.assign(tenant))
     }
 
     /// Counts a write other than an append. It is charged to the token's own tenant, whichever tenant the request names.
     fn count_operation(&self, named: Option<&TenantName>) -> Result<()> {
-        let tenant = self.enforced().and_then(|token| token.tenant.as_ref()).or(named);
-        let Some(tenant) = tenant.filter(|_| !self.token().is_some_and(Token::is_full_admin)) else {
+        if self.token().is_some_and(Token::is_full_admin) {
+            return Ok(());
+        }
+        let Some(tenant) = self.enforced().and_then(|token| token.tenant.as_ref()).or(named) else {
             return Ok(());
         };
         self.count_call(tenant)?;
@@ -274,7 +277,8 @@ impl Guard {
         run: impl Future<Output = Result<T>>,
         detail: impl FnOnce(&T) -> Option<String>,
     ) -> Result<T> {
-        let allowed = self.count_operation(tenant.filter(|_| allowed.is_ok())).and(allowed);
+        let charged = if allowed.is_ok() { tenant } else { None };
+        let allowed = self.count_operation(charged).and(allowed);
         let entry = self.attributed(entry);
         // If the request is cancelled, the action may still take effect.
         let mut act =

@@ -148,7 +148,8 @@ impl ShardState {
         if let BatchOutcome::Appended { .. } = outcome {
             self.mirrors.note_appended(batch);
         }
-        if let Some(newest) = batch.producer.filter(|_| stream.producers.len() > producers)
+        if let Some(newest) = batch.producer
+            && stream.producers.len() > producers
             && !self.kafka.producers.evict(&mut self.streams, batch, time)
             && let Some(stream) = self.streams.get_mut(&batch.stream)
         {

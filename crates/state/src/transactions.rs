@@ -87,7 +87,9 @@ impl Transactions {
 
     /// Describes the `copy` that a restore swaps in. `aborted` comes from its job.
     pub(crate) fn swap_in(&mut self, copy: StreamId, spec: &RestoreSpec, mut aborted: Option<Arc<Aborted>>) {
-        if let Some(live) = spec.live.filter(|_| spec.mode == RestoreMode::Untrim) {
+        if let Some(live) = spec.live
+            && spec.mode == RestoreMode::Untrim
+        {
             aborted = self.aborted.remove(&live);
             self.open.move_stream(live, copy);
         }

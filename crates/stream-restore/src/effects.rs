@@ -59,7 +59,9 @@ impl Effects<'_> {
         if self.may_omit && self.omitted == 0 && first.spec.mode == RestoreMode::Undelete {
             warnings.push(MAY_OMIT_WARNING.to_owned());
         }
-        warnings.extend(self.lacks_deletions.then(|| LOST_DELETION_WARNING.to_owned()));
+        if self.lacks_deletions {
+            warnings.push(LOST_DELETION_WARNING.to_owned());
+        }
         if detail == Detail::Full {
             self.warn_about_records(&mut warnings);
             self.warn_about_consumers(&mut warnings);
@@ -195,7 +197,9 @@ impl Effects<'_> {
         }
         let own = deletion_after(events, spec.as_of).map(|deletion| deletion.time);
         let other = events.iter().find(|event| event.change == Change::Deleted && Some(event.time) != own);
-        if let Some(other) = other.filter(|_| spec.mode == RestoreMode::Undelete) {
+        if let Some(other) = other
+            && spec.mode == RestoreMode::Undelete
+        {
             let deletions = self.plans.iter().filter_map(|plan| {
                 Some((&plan.events, deletion_after(&plan.events, just_before(other.time))?))
             });
@@ -279,11 +283,8 @@ impl Effects<'_> {
         let mut after_untrimmed = BTreeSet::new();
         let mut in_gaps = BTreeSet::new();
         for plan in self.plans {
-            let live_first = plan
-                .live
-                .as_ref()
-                .filter(|_| plan.spec.continues_live && plan.untrims())
-                .map(|live| live.trimmed);
+            let undoes_trim = plan.spec.continues_live && plan.untrims();
+            let live_first = if undoes_trim { plan.live.as_ref().map(|live| live.trimmed) } else { None };
             for (name, offset) in &plan.cursors {
                 if *offset < plan.spec.first {
                     before_start.insert(name);

@@ -62,7 +62,10 @@ impl Holds {
     /// Renews a hold, unless this node has written it recently.
     pub(super) async fn renew(&self, branch: BranchName, id: Uuid) -> Result<()> {
         let is_due = self.written.lock().get(&id).is_none_or(|written| written.elapsed() >= RENEWAL_INTERVAL);
-        let Some(archive) = self.local.archive.as_ref().filter(|_| is_due) else { return Ok(()) };
+        if !is_due {
+            return Ok(());
+        }
+        let Some(archive) = &self.local.archive else { return Ok(()) };
         let hold = Hold {
             id,
             branch,

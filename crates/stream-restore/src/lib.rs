@@ -206,7 +206,8 @@ impl StreamRestores {
             && request.as_of.is_none_or(|time| time == running.as_of)
             && request.from_offset.is_none_or(|offset| offset == running.offsets.start)
         {
-            if let Some(id) = running.id.filter(|_| !request.dry_run)
+            if let Some(id) = running.id
+                && !request.dry_run
                 && let Some(mut partitions) = Partitions::of_job(self, &target, id).await?
             {
                 self.block_partitions(&mut partitions, &target, id).await?;

@@ -91,9 +91,9 @@ pub(super) fn start_with_gaps_of(ancestors: &mut Ancestors, past: &Layout) {
 pub(super) fn may_revert(events: &[Event], live: StreamId, past: StreamId, time: HybridTime) -> bool {
     let replaced = |stream: &StreamId| {
         let spec = restores(events, *stream).next()?;
-        spec.live.filter(|_| {
-            spec.mode == RestoreMode::Untrim || (spec.extension.revert.is_some() && spec.as_of >= time)
-        })
+        let keeps_records =
+            spec.mode == RestoreMode::Untrim || (spec.extension.revert.is_some() && spec.as_of >= time);
+        if keeps_records { spec.live } else { None }
     };
     successors(Some(live), replaced).any(|stream| stream == past)
 }

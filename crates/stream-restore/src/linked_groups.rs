@@ -181,9 +181,10 @@ impl LinkedGroups<'_> {
             let state = self.state_of(&id).await?;
             let state = state.get();
             // A restored shard is about to drop its members.
-            let stored =
-                state.kafka().groups.get(&id).filter(|_| !state.kafka().epochs.is_due(local.history.id()));
-            if stored.is_some_and(|stored| !stored.membership.members.is_empty()) {
+            if state.kafka().epochs.is_due(local.history.id()) {
+                continue;
+            }
+            if state.kafka().groups.get(&id).is_some_and(|stored| !stored.membership.members.is_empty()) {
                 return Ok(Some(id.name));
             }
         }

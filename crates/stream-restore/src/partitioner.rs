@@ -119,7 +119,8 @@ fn infer(sample: &Sample, partitions: u32) -> Option<Partitioner> {
         let odds = u64::from(partitions).saturating_pow(u32::try_from(matches).unwrap_or(u32::MAX));
         matches * 100 >= sample.len() * MIN_MATCHES_PERCENT && odds >= MIN_ODDS
     });
-    fitting.next().filter(|_| fitting.next().is_none())
+    let first = fitting.next()?;
+    if fitting.next().is_none() { Some(first) } else { None }
 }
 
 #[cfg(test)]

@@ -357,8 +357,10 @@ fn restored_topic(request: &RestoreRequest, past: &Topic, live: Option<&Topic>) 
         );
         return Err(Error::new(Code::StreamExists, message));
     }
-    let mut topic =
-        live.filter(|_| matches!(mode, RestoreMode::Untrim | RestoreMode::Revert)).unwrap_or(past).clone();
+    let mut topic = match (live, mode) {
+        (Some(live), RestoreMode::Untrim | RestoreMode::Revert) => live.clone(),
+        _ => past.clone(),
+    };
     topic.config.settings.remove(TopicConfig::MIRROR);
     if mode != RestoreMode::Revert && !past.config.allows_deletion() {
         // An untrim must not keep the policy that has caused the trim.

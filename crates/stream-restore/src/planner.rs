@@ -357,8 +357,10 @@ impl<'a> Planner<'a> {
     /// Keeps `--restore-cursors` from removing the offset of a consumer that existed at the restored time, but had committed only in other
     /// partitions. Without an offset, it could start at the tail and skip new records.
     async fn complete_restored_cursors(&mut self, plan: &mut Plan) -> Result<()> {
-        let both = plan.live.as_ref().zip(plan.spec.topic.as_ref());
-        let Some((live, restore)) = both.filter(|_| plan.spec.extension.restores_cursors) else {
+        if !plan.spec.extension.restores_cursors {
+            return Ok(());
+        }
+        let Some((live, restore)) = plan.live.as_ref().zip(plan.spec.topic.as_ref()) else {
             return Ok(());
         };
         let past = self.past_cursors(restore).await?;
@@ -366,7 +368,9 @@ impl<'a> Planner<'a> {
             live.cursors.keys().filter(|name| past.contains(*name) && !plan.cursors.contains_key(*name));
         for name in missing.cloned().collect::<Vec<_>>() {
             plan.cursors.insert(name.clone(), plan.spec.first);
-            self.rewound.extend((plan.spec.first < plan.spec.end).then_some(name));
+            if plan.spec.first < plan.spec.end {
+                self.rewound.insert(name);
+            }
         }
         Ok(())
     }
@@ -392,9 +396,10 @@ impl<'a> Planner<'a> {
     /// The number of records that the topic got between the restored time and its next deletion, including those of added partitions.
     async fn count_omitted(&mut self, plans: &[Plan], detail: Detail) -> Result<u64> {
         let first = &plans[0];
-        let Some(deleted) =
-            deletion_after(&first.events, self.as_of).filter(|_| first.spec.mode != RestoreMode::Untrim)
-        else {
+        if first.spec.mode == RestoreMode::Untrim {
+            return Ok(0);
+        }
+        let Some(deleted) = deletion_after(&first.events, self.as_of) else {
             return Ok(0);
         };
         let mut omitted = count_deleted(&first.events, deleted, first.spec.end);

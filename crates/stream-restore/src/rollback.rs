@@ -79,7 +79,9 @@ impl<'a> RollbackJob<'a> {
         self.groups(rollback).set_blocked(true).await?;
         let mut own = RestoreRequest::new(self.topic.clone());
         own.mode = Some(self.spec.requested_mode());
-        own.rate = self.spec.rate.filter(|_| !self.spec.extension.is_instant).map(u64::from);
+        if !self.spec.extension.is_instant {
+            own.rate = self.spec.rate.map(u64::from);
+        }
         own.restore_cursors = self.spec.extension.restores_cursors;
         for topic in self.other_topics() {
             if self.member(&topic).await?.is_some() || self.was_cancelled_in(&topic).await? {
@@ -181,7 +183,9 @@ impl<'a> RollbackJob<'a> {
             let Some(RunningJob { job, tail, .. }) = states.query(&partition, RunningRestore) else {
                 return Ok(false);
             };
-            if let Some(error) = job.error.as_ref().filter(|_| topic != self.topic) {
+            if let Some(error) = job.error.as_ref()
+                && topic != self.topic
+            {
                 return Err(Error::new(
                     Code::Unavailable,
                     format!("the linked topic {topic} has stalled: {error}"),

@@ -118,7 +118,9 @@ impl Scheduler {
         let stream = &restore.stream;
         let spec = self.shard.local_state().restores().jobs().get(&id).map(|job| job.spec.clone());
         let result = self.commit(RestoreOp::Finish(id), stream).await;
-        if let Some(spec) = spec.filter(|_| result.is_ok()) {
+        if let Some(spec) = spec
+            && result.is_ok()
+        {
             RollbackJob::new(&self.restores, id, &spec).release_groups().await;
         }
         let failure = result.as_ref().err().map(|error| error.code);

@@ -374,7 +374,7 @@ fn first_page(
 ) -> StreamEvents {
     let has_more = events.len() > limit;
     events.truncate(limit);
-    let next = events.last().filter(|_| has_more).map(token);
+    let next = if has_more { events.last().map(token) } else { None };
     StreamEvents { events, complete_since: (!has_more).then_some(since), next }
 }
 

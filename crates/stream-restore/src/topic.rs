@@ -284,7 +284,11 @@ pub(super) fn wait_for_archive<'a, 's>(
 ) -> BoxFuture<'a, Result<()>> {
     let upload =
         |state: &StateRef| restores.cluster.wait_for_archive_of(state.shard(), state.get().user_end());
-    let uploads = Vec::from_iter(states.into_iter().filter(|_| restores.local.has_archive()).map(upload));
+    let uploads = if restores.local.has_archive() {
+        Vec::from_iter(states.into_iter().map(upload))
+    } else {
+        Vec::new()
+    };
     Box::pin(async {
         tokio::time::timeout(ARCHIVE_TIMEOUT, join_all(uploads))
             .await

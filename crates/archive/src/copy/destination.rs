@@ -54,8 +54,8 @@ pub(super) async fn inspect(destination: &Store, identity: Identity, ends: &[Sha
         (Some(_), _) => Err(CopyError::Occupied { found: DocumentKey::Pending.to_string() }),
         (None, Some(found)) => Err(CopyError::Occupied { found }),
         (None, None) => {
-            if let Some(level) =
-                ends.iter().filter_map(|end| end.level).max().filter(|_| destination.key().is_some())
+            if let Some(level) = ends.iter().filter_map(|end| end.level).max()
+                && destination.key().is_some()
             {
                 level.require(FeatureLevel::ENCRYPTION).map_err(CopyError::Level)?;
             }

@@ -277,7 +277,9 @@ impl Watchlist {
             }
             let entry = &mut self.entries[number];
             entry.is_active = !is_quiet;
-            self.active.extend((!is_quiet).then_some(number));
+            if !is_quiet {
+                self.active.push(number);
+            }
             if has_records
                 || is_redirected
                 || result.is_err()

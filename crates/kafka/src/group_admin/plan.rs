@@ -185,7 +185,9 @@ impl Planner<'_> {
                 topics.remove(&name);
             }
         }
-        warnings.extend(is_new.then(|| "the group does not exist, so the reset creates it".to_owned()));
+        if is_new {
+            warnings.push("the group does not exist, so the reset creates it".to_owned());
+        }
         match topics.len() {
             0 if is_new && earlier.is_empty() => Err(unknown_group(id)),
             0 => Err(invalid("the group has no existing topic; name the topics to reset")),

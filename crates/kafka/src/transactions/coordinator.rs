@@ -194,7 +194,9 @@ impl TransactionCoordinator {
         for (shard, part) in shards.into_iter().zip(parts) {
             self.directory.local.clock.adopt(HybridTime::from_micros(part.time));
             collected.positions.insert(shard, Index::new(part.user_end));
-            collected.shards.extend(part.is_open.then_some(shard));
+            if part.is_open {
+                collected.shards.insert(shard);
+            }
             collected.footprint.topics.extend(parse_all(&part.topics)?);
             collected.footprint.groups.extend(parse_all(&part.groups)?);
             collected.needs_archive |= part.needs_archive;

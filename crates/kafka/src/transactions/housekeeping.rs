@@ -39,7 +39,9 @@ pub(super) async fn write_pages(directory: &Directory) {
     loop {
         sleep(PAGE_INTERVAL).await;
         for shard in directory.local.shards.data_replicas() {
-            while let Some((name, page)) = next_page_of(shard).filter(|_| may_write(directory, shard)) {
+            while let Some((name, page)) = next_page_of(shard)
+                && may_write(directory, shard)
+            {
                 if let Err(error) = Box::pin(directory.catalog.append_own(&name, vec![page])).await {
                     tracing::debug!(stream = %name, %error, "failed to append a page of aborted ranges; retrying");
                     break;

@@ -61,10 +61,11 @@ impl Guard {
         // The request names no tenant.
         let tenant =
             self.token().and_then(|token| token.tenant.clone()).or(TenantName::parse("default").ok());
-        let tenant = tenant.filter(|_| !self.token().is_some_and(|token| token.is_full_admin()));
-        tenant
-            .map(|tenant| self.node().access().quotas.throttle(&tenant, Limit::OperationRate).take(1))
-            .transpose()?;
+        if let Some(tenant) = tenant
+            && !self.token().is_some_and(|token| token.is_full_admin())
+        {
+            self.node().access().quotas.throttle(&tenant, Limit::OperationRate).take(1)?;
+        }
         self.node().allocate_producer().await
     }
 

@@ -140,7 +140,7 @@ impl Guard {
         let has_more = restores.len() > limit;
         restores.truncate(limit);
         restores.iter_mut().for_each(|restore| self.redact(restore));
-        let next = restores.last().filter(|_| has_more).map(|last| last.stream.name.to_string());
+        let next = if has_more { restores.last().map(|last| last.stream.name.to_string()) } else { None };
         Ok((restores, next))
     }
 
@@ -238,7 +238,9 @@ impl Guard {
 
     /// Hides an error's paths and URLs like [`Guard::disclose`], and hides the fencing token from readers.
     fn redact(&self, restore: &mut StreamRestore) {
-        if let Some(error) = restore.error.as_mut().filter(|_| !self.is(Token::is_full_admin)) {
+        if let Some(error) = restore.error.as_mut()
+            && !self.is(Token::is_full_admin)
+        {
             "the node can't copy the records; a full administrator can see the details".clone_into(error);
         }
         restore.fencing_token.take_if(|_| !self.is(|token| token.has_any(&[Append, Admin])));

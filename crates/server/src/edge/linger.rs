@@ -81,7 +81,10 @@ impl HttpBody for ReturnableBody {
 
 impl Drop for ReturnableBody {
     fn drop(&mut self) {
-        if let Some(back) = self.back.take().filter(|_| self.is_sending && !self.body.is_end_stream()) {
+        if let Some(back) = self.back.take()
+            && self.is_sending
+            && !self.body.is_end_stream()
+        {
             // The receiver is gone if the request was cancelled.
             let _ = back.send(std::mem::take(&mut self.body));
         }

@@ -52,7 +52,8 @@ impl KafkaProducers {
             });
             total += stream.producers.len();
         }
-        if let Some(stream) = streams.get_mut(&batch.stream).filter(|_| total > MAX_KAFKA_PRODUCERS_PER_SHARD)
+        if let Some(stream) = streams.get_mut(&batch.stream)
+            && total > MAX_KAFKA_PRODUCERS_PER_SHARD
         {
             let excess = stream
                 .producers

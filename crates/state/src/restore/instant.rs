@@ -14,7 +14,8 @@ pub(super) fn begin(
 ) -> Result<(), Rejection> {
     let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
     let pieces = &mut spec.extension.pieces;
-    if let Some((id, live)) = live.filter(|_| spec.mode == RestoreMode::Untrim)
+    if let Some((id, live)) = live
+        && spec.mode == RestoreMode::Untrim
         && let Some(last) = pieces.last_mut().filter(|last| last.stream == *id)
     {
         last.end = live.next;

@@ -32,7 +32,9 @@ pub(super) fn share_times(events: &mut [StreamEvent]) -> Vec<usize> {
             let event = &mut events[operation];
             let is_complete =
                 event.restore.as_ref().is_some_and(|restore| starts.len() == restore.partitions as usize);
-            if let Some(last) = starts.into_iter().max().filter(|_| is_complete) {
+            if let Some(last) = starts.into_iter().max()
+                && is_complete
+            {
                 event.just_before = last;
             }
         }
@@ -77,7 +79,7 @@ fn find_operations(events: &[StreamEvent]) -> Vec<usize> {
         if event.kind != Deleted || operations[position] != position {
             continue;
         }
-        let latest = deletion.as_mut().filter(|_| is_partition(event));
+        let latest = if is_partition(event) { deletion.as_mut() } else { None };
         match latest.and_then(|(first, reached)| reached.insert(&event.stream).then_some(*first)) {
             Some(first) => operations[position] = first,
             None => deletion = Some((position, BTreeSet::from([&event.stream]))),

@@ -253,7 +253,9 @@ pub(super) fn settle_compaction(
     } else {
         topic.is_compacted() && (flag || (!before.is_compacted() && level >= FeatureLevel::COMPACTION))
     };
-    topic.settings.extend(is_on.then(|| (TopicConfig::COMPACTION.to_owned(), "true".to_owned())));
+    if is_on {
+        topic.settings.insert(TopicConfig::COMPACTION.to_owned(), "true".to_owned());
+    }
     if before.is_compacted() && level >= FeatureLevel::COMPACTION {
         topic.remember_compaction();
     }

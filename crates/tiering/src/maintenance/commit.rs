@@ -84,7 +84,9 @@ impl<'a> Commits<'a> {
         // The sweep goes by the holds that the commit records.
         self.last.holds.clone_from(&next.holds);
         self.pending.swept = self.pending.swept.max(self.sweep_number());
-        if let Some(erasure) = self.pending.erasure.as_mut().filter(|_| self.last.is_hurried()) {
+        if let Some(erasure) = self.pending.erasure.as_mut()
+            && self.last.is_hurried()
+        {
             erasure.hurried = next.number;
         }
         next.merging = Some(self.pending.clone());

@@ -251,7 +251,9 @@ impl<'a> Sweep<'a> {
 
     async fn delete(&mut self, key: ObjectKey, bytes: u64) -> Result<()> {
         self.report.swept.add(bytes);
-        self.batch.extend(self.commits.writes.then_some(key));
+        if self.commits.writes {
+            self.batch.push(key);
+        }
         if self.batch.len() < DELETES_PER_BATCH { Ok(()) } else { self.flush().await }
     }
 
