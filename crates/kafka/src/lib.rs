@@ -19,6 +19,8 @@
 //! | `transactions` | their coordinators and markers |
 //! | `metadata`, `misdirection` | brokers and leaders, and clients that confuse them |
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an internal crate is read with its private items")]
+
 mod any_group;
 pub mod commit_epochs;
 pub mod connection;

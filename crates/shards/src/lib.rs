@@ -13,6 +13,8 @@
 //! | `environment`, `errors`, `failure`, `call`, `shell` | the machine that a node runs on, errors, and the call that a task serves |
 //! | `placement`, `positions` | rules without I/O: where shards belong, and whether a consumer's position is still valid |
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an internal crate is read with its private items")]
+
 pub mod archiving;
 pub mod call;
 pub mod catalog;

@@ -16,7 +16,7 @@ pub struct ReadOrigin {
 }
 
 impl ReadOrigin {
-    /// `epoch` comes from [`ReadSession::stream_epoch`](crate::ReadSession::stream_epoch). Without it, a cluster restore goes unnoticed.
+    /// `epoch` comes from `ReadSession::stream_epoch`. Without it, a cluster restore goes unnoticed.
     pub const fn new(stream: StreamId, epoch: Option<u64>) -> Self {
         Self { stream, epoch }
     }

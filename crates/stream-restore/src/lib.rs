@@ -7,6 +7,8 @@
 //!
 //! **This crate is internal.** Its items may change in any release, except for those that `duramen-node` re-exports.
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an internal crate is read with its private items")]
+
 mod copier;
 mod driver;
 mod effects;

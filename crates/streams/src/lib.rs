@@ -14,6 +14,8 @@
 //! | `append`, `read` | the data path |
 //! | `access_control` | authentication, quotas and the audit trail |
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an internal crate is read with its private items")]
+
 pub mod access_control;
 pub mod activity;
 pub mod append;

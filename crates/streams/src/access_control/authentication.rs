@@ -139,7 +139,7 @@ impl Access {
         }
     }
 
-    /// See [`crate::Node::verify_scram`].
+    /// See `Node::verify_scram`.
     pub async fn verify_scram(
         &self,
         from: SocketAddr,

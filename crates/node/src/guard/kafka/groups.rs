@@ -1,9 +1,9 @@
 //! Consumer groups and their offsets. A token that is limited to some streams may use a group only if it covers all of the group's topics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_kafka::coordinator::{GroupKey, OpenGroup};
-use duramen_kafka::offset_fetch::{OffsetFetch, Offsets};
+use duramen_kafka::offset_fetch::OffsetFetch;
 use duramen_kafka::{
     Assigned, Broker, FetchedOffset, GroupState, GroupSummary, Isolation, JoinOutcome, JoinRequest,
     MemberRef, OffsetCommit, SyncRequest, member_requests,
@@ -17,6 +17,9 @@ use duramen_types::kafka::{CommittedOffset, GroupId, Membership};
 use duramen_types::{CursorName, HybridTime, StreamName};
 
 use super::{Admin, Client, Entry, Read, Right, TopicPartition};
+
+/// The results by topic and partition. Released signatures use this, so it must not name an alias of an internal crate.
+type Offsets<T> = BTreeMap<String, BTreeMap<i32, KafkaResult<Option<T>>>>;
 
 /// Converts an error about the client's rights or its point in time.
 fn of_group(error: impl Into<KafkaError>) -> KafkaError {
