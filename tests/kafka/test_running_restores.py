@@ -44,7 +44,7 @@ def repeating(step):
 
 
 @contextmanager
-def copying(addresses):
+def copying(addresses, records=20, timeout=3):
     """Copies `input` to `output` in transactions, until the first error. Yields the values of the acknowledged commits."""
     consumer = Consumer({"bootstrap.servers": addresses, "group.id": "app", "auto.offset.reset": "earliest", "enable.auto.commit": False})
     producer = new_producer(addresses, {"transactional.id": "app", "allow.auto.create.topics": False})
@@ -53,15 +53,15 @@ def copying(addresses):
     committed, failed = [], threading.Event()
 
     def step():
-        if failed.wait(0.001) or not (messages := [found for found in consumer.consume(20, 0.1) if not found.error()]):
+        if failed.wait(0.001) or not (messages := [found for found in consumer.consume(records, 0.1) if not found.error()]):
             return
         try:
             producer.begin_transaction()
             for message in messages:
                 producer.produce("output", message.value(), partition=hash(message.value()) % PARTITIONS)
             offsets = {found.partition(): TopicPartition("input", found.partition(), found.offset() + 1) for found in messages}
-            producer.send_offsets_to_transaction([*offsets.values()], consumer.consumer_group_metadata(), 3)
-            producer.commit_transaction(3)
+            producer.send_offsets_to_transaction([*offsets.values()], consumer.consumer_group_metadata(), timeout)
+            producer.commit_transaction(timeout)
             committed.extend(message.value().decode() for message in messages)
         except KafkaException:
             failed.set()
@@ -90,7 +90,8 @@ def test_transactions_stay_whole_through_deletions_and_undeletes(tmp_path):
                 retry(node, "stream", "restore", topic)
             wait_for_markers(node)
             assert set(committed) <= set(read_committed(node, "output"))
-        with copying(cluster.kafka):
+        # On a busy machine, small transactions would take too long, and a short timeout would end the copying.
+        with copying(cluster.kafka, records=500, timeout=DEADLINE_SECONDS):
             wait_until_equal(lambda: sum(offset for offset, _ in client.committed("app").values()), expected.total())
         wait_for_markers(node)
         assert Counter(read_committed(node, "output")) == expected
