@@ -152,7 +152,9 @@ impl State {
             Some(plan) => plan.release_omitted(),
             None => {}
         }
-        self.plan.iter_mut().filter(|_| is_contended).for_each(CatchUpPlan::end_long_turn);
+        if is_contended {
+            self.plan.iter_mut().for_each(CatchUpPlan::end_long_turn);
+        }
         self.is_swept = self.plan.is_some();
         self.is_swept
     }
