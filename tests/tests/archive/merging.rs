@@ -507,12 +507,11 @@ fn lose_horizons(run: fn(&Maintainer) -> Result<()>) -> Result<(Site, NodeProces
     write(&node, 5, 5000)?;
     ctl(&node, "stream delete bulk")?;
     write(&node, 5, 10)?;
+    // Expiry keeps the segments since the last snapshot but one. They must include the deletion, or no restore gets as far as the horizons.
+    ctl(&node, "archive snapshot")?;
     ctl(&node, "stream delete ledger")?;
-    // Expiry keeps the segments since the last snapshot but one.
-    for name in ["first", "second"] {
-        ctl(&node, &format!("stream create {name}"))?;
-        ctl(&node, "archive snapshot")?;
-    }
+    ctl(&node, "archive flush")?;
+    ctl(&node, "archive snapshot")?;
     ctl(&node, "stream create last")?;
     ctl(&node, "archive flush")?;
     node.terminate()?;
