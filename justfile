@@ -166,6 +166,6 @@ package:
 ci:
     bash .ci/run
 
-# Run every test and static check, including those that CI omits, and fail if a test is skipped (needs root)
-everything:
-    bash .ci/run --everything
+# Run every test and static check, including those that CI omits, and fail if a test is skipped (needs root); or only some steps
+everything *steps:
+    bash .ci/run --everything {{ steps }}
