@@ -92,8 +92,9 @@ pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
 impl Meant {
     /// Returns whether the clients may have moved from `branch` to another candidate by `target`, so that `branch` lacks their records.
     ///
-    /// That is the case if all records of a candidate are newer than the last record of `branch`, or if a candidate can't be read. A
-    /// branch that has received records since is in use beside the others. A restore point or a position identifies its history by itself.
+    /// A restored cluster is meant to replace `branch`, so it counts if it has written last. A branch that the user has named may be a test
+    /// beside `branch`, so it counts only if `branch` has had no record since it began to write. An unreadable candidate always counts.
+    /// A restore point or a position identifies its history by itself.
     #[doc(hidden)]
     pub async fn may_be_superseded(&self, store: &Store, target: &Target) -> Result<bool> {
         let until = match target {
@@ -112,7 +113,9 @@ impl Meant {
                 Err(error) if !error.is_retryable() => return Ok(true),
                 read => read?,
             };
-            if first_record > last_record && first_record <= Some(until) {
+            let is_restored = name::has_timestamp(&other.branch);
+            let compared_record = if is_restored { other.last_record } else { first_record };
+            if compared_record > last_record && first_record <= Some(until) {
                 return Ok(true);
             }
         }

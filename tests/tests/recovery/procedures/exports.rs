@@ -1,6 +1,7 @@
 //! The procedures of the page on export and import.
 
 use anyhow::{Context as _, Result, ensure};
+use duramen_tests::{NodeSettings, Tool};
 use serde_json::Value;
 
 use super::lost_bucket::{COPY_BACK, REPLICATE, with_purged_records};
@@ -35,6 +36,33 @@ fn export_fails_if_it_may_lack_records() -> Result<()> {
 
     machine.run("rm all.jsonl archive/branches/staging.json")?;
     machine.fail(&export, "export", 2)?;
+    Ok(())
+}
+
+#[test]
+fn export_fails_if_a_restored_node_has_written_after_the_old_one() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    let export = commands(PAGE, "Export from the archive")?;
+    machine.append()?;
+    machine.run("duramen-restore hydrate --latest --to restored")?;
+    let settings = NodeSettings::in_directory(&machine.path("restored"));
+    let restored = settings.archive_in_directory(&machine.path("archive")).start()?;
+    let append_to_restored = || {
+        Tool::ctl(&restored)?.line("append orders --ack archived").input("new\n").succeed()?;
+        Tool::ctl(&restored)?.line("archive flush").succeed()
+    };
+    append_to_restored()?;
+    // A producer still uses the old node.
+    machine.append()?;
+    append_to_restored()?;
+    let output = machine.fail(&export, "export", 2)?;
+    ensure!(output.contains("--branch main-"), "{output}");
+
+    // The restore was only a test.
+    drop(restored);
+    machine.append()?;
+    let output = machine.run(&export)?;
+    ensure!(output.contains("30 all.jsonl") && output.contains("warning: the branch is"), "{output}");
     Ok(())
 }
 
