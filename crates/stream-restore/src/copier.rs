@@ -12,12 +12,12 @@ use duramen_replication::shard::Shard;
 use duramen_state::Layout;
 use duramen_streams::access_control::Throttle;
 use duramen_streams::bulk_appends::{BulkAppends, InFlight, RateLimit, stored_batch};
+use duramen_streams::read::Reads;
+use duramen_streams::topics::lookup::Directory;
 use duramen_types::{
     AppendItem, BatchHeader, ControlOp, Offset, RestoreMode, RestoreOp, RestoreSpec, StreamId,
 };
 use tokio::time::{Instant, timeout};
-
-use super::StreamRestores;
 
 /// How errors refer to a restore.
 pub(super) const JOB: &str = "the restore";
@@ -64,21 +64,22 @@ impl Pace {
 /// Copies for the jobs of one shard.
 #[derive(Debug)]
 pub(super) struct Copier {
-    restores: Arc<StreamRestores>,
+    directory: Arc<Directory>,
+    reads: Arc<Reads>,
     shard: Arc<Shard>,
     appends: BulkAppends,
 }
 
 impl Copier {
-    pub(super) fn new(restores: Arc<StreamRestores>, shard: Arc<Shard>) -> Self {
+    pub(super) fn new(directory: Arc<Directory>, reads: Arc<Reads>, shard: Arc<Shard>) -> Self {
         let appends = BulkAppends::new(
-            restores.local.clone(),
-            restores.cluster.clone(),
-            restores.catalog.clone(),
+            directory.local.clone(),
+            directory.cluster.clone(),
+            directory.catalog.clone(),
             shard.clone(),
             JOB,
         );
-        Self { restores, shard, appends }
+        Self { directory, reads, shard, appends }
     }
 
     /// The tail of the copy.
@@ -91,15 +92,15 @@ impl Copier {
         if spec.extension.is_instant {
             return Ok(Turn::Complete);
         }
-        let restores = self.restores.clone();
+        let directory = self.directory.clone();
         let [source, target] = [&spec.source_name, &spec.name]
             .map(|name| StreamRef { tenant: spec.tenant.clone(), name: name.clone() });
-        restores.cluster.check_replicated(&self.shard)?;
-        restores.cluster.read_barrier(&self.shard).await?;
+        directory.cluster.check_replicated(&self.shard)?;
+        directory.cluster.read_barrier(&self.shard).await?;
         // The source may be in a shard whose replica on this node is lagging.
-        restores.states().sync(&restores.local.shards.route_stream(&source)).await?;
+        directory.states().sync(&directory.local.shards.route_stream(&source)).await?;
         let Some(start) = self.position(copy) else { return Ok(Turn::Paused) };
-        let mut session = restores.reads.range(&source, Layout::of_restore(spec), start..spec.end);
+        let mut session = self.reads.range(&source, Layout::of_restore(spec), start..spec.end);
         let mut in_flight = InFlight::new(target.clone(), spec.bytes);
         let started = Instant::now();
         let read = async {
@@ -128,7 +129,7 @@ impl Copier {
     pub(super) async fn clear_error(&self, copy: StreamId, target: &StreamRef) -> Result<()> {
         if self.shard.local_state().restores().jobs().get(&copy).is_some_and(|job| job.error.is_some()) {
             let op = ControlOp::Restore(RestoreOp::Report { copy, error: None });
-            self.restores.catalog.control(&self.shard, op, target).await?;
+            self.directory.catalog.control(&self.shard, op, target).await?;
         }
         Ok(())
     }

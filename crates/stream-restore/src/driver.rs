@@ -5,16 +5,18 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_replication::shard::Shard;
 use duramen_streams::retries::Failures;
+use duramen_streams::topics::lookup::Directory;
 use duramen_types::{ControlOp, HybridTime, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::Instant;
 
 use super::copier::{Copier, Pace, Turn};
 use super::job::{Job, Role};
+use super::jobs::Jobs;
 use super::keep_new::NewRecords;
 use super::protocol::{Cancellation, Observation, Participants, Phase, Step, next_step};
 use super::rollback::RollbackJob;
 use super::topic::{Partitions, is_orphan};
-use super::{StreamRestores, groups, horizon};
+use super::{groups, horizon};
 
 /// How often a full partition checks whether its coordinator still exists, and how often a full coordinator checks its participants.
 const PARTITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +50,8 @@ impl Progress {
 
 /// One turn of one job.
 pub(super) struct Driver<'a> {
-    restores: &'a StreamRestores,
+    jobs: &'a Jobs,
+    directory: &'a Directory,
     shard: &'a Shard,
     copier: &'a mut Copier,
     progress: &'a mut Progress,
@@ -63,7 +66,7 @@ pub(super) struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     pub(super) fn new(
-        restores: &'a StreamRestores,
+        jobs: &'a Jobs,
         shard: &'a Shard,
         copier: &'a mut Copier,
         progress: &'a mut Progress,
@@ -71,7 +74,8 @@ impl<'a> Driver<'a> {
         spec: &'a RestoreSpec,
     ) -> Self {
         Self {
-            restores,
+            jobs,
+            directory: &jobs.sources.directory,
             shard,
             copier,
             progress,
@@ -79,8 +83,8 @@ impl<'a> Driver<'a> {
             spec,
             job: Job::of(spec),
             target: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() },
-            partitions: Partitions::of(restores, spec),
-            links: RollbackJob::new(restores, id, spec),
+            partitions: Partitions::of(&jobs.sources, spec),
+            links: RollbackJob::new(jobs, id, spec),
         }
     }
 
@@ -142,12 +146,12 @@ impl<'a> Driver<'a> {
     }
 
     async fn observe(&self, began: HybridTime) -> Result<Observation> {
-        let is_orphan = is_orphan(self.restores, self.spec).await? || self.links.is_orphan().await?;
+        let is_orphan = is_orphan(self.directory, self.spec).await? || self.links.is_orphan().await?;
         let state = self.shard.local_state();
         let stored = state.restores().jobs().get(&self.id);
         Ok(Observation {
             is_orphan,
-            predates_cluster_restore: Some(began) <= self.restores.local.description.cut,
+            predates_cluster_restore: Some(began) <= self.directory.local.description.cut,
             has_outdated_settings: stored.is_some_and(|job| job.has_outdated_settings(&state)),
             ..Observation::default()
         })
@@ -173,7 +177,7 @@ impl<'a> Driver<'a> {
         }
         let turn = turn?;
         if turn == Turn::Complete {
-            Box::pin(groups::register(self.restores, self.spec)).await?;
+            Box::pin(groups::register(&self.jobs.sources, self.spec)).await?;
         }
         Ok(turn)
     }
@@ -181,8 +185,8 @@ impl<'a> Driver<'a> {
     /// Makes sure that expiry knows of the instant restores that this job decides on. Returns the error if their records have expired.
     async fn confirm_horizon(&self) -> Result<Option<Error>> {
         let Some(time) = self.links.time_to_confirm().await? else { return Ok(None) };
-        Box::pin(horizon::flush(self.restores, self.spec)).await?;
-        match Box::pin(horizon::check(self.restores, time)).await {
+        Box::pin(horizon::flush(self.directory, self.spec)).await?;
+        match Box::pin(horizon::check(&self.directory.local, time)).await {
             Err(error) if error.code == Code::NotCovered => Ok(Some(error)),
             checked => checked.map(|()| None),
         }
@@ -231,7 +235,7 @@ impl<'a> Driver<'a> {
     }
 
     async fn cancel_restore(&self) -> Result<Turn> {
-        Box::pin(self.restores.cancel(&self.target, Some(self.id))).await?;
+        Box::pin(self.jobs.cancel(&self.target, Some(self.id))).await?;
         Ok(Turn::Paused)
     }
 
@@ -241,6 +245,6 @@ impl<'a> Driver<'a> {
     }
 
     async fn commit(&self, op: RestoreOp) -> Result<()> {
-        self.restores.catalog.control(self.shard, ControlOp::Restore(op), &self.target).await.map(drop)
+        self.directory.catalog.control(self.shard, ControlOp::Restore(op), &self.target).await.map(drop)
     }
 }

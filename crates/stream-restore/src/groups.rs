@@ -9,18 +9,18 @@ use duramen_state::{Selection, ShardState};
 use duramen_types::kafka::{GroupId, KafkaOp};
 use duramen_types::{FeatureLevel, RestoreSpec, StreamName};
 
-use super::StreamRestores;
 use super::job::{Kind, Role};
+use super::sources::Sources;
 
 /// Adds the job's topic to every group that had a restored cursor's name at the restored time. The jobs of all partitions must have begun.
-pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
+pub(super) async fn register(sources: &Sources, spec: &RestoreSpec) -> Result<()> {
     let Some(topic) = &spec.topic else { return Ok(()) };
     if Role::of(spec) == Role::Partition || Kind::of(spec) == Kind::Copy {
         return Ok(());
     }
-    let shards = &restores.local.shards;
+    let shards = &sources.directory.local.shards;
     let name = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
-    let partitions = restores.states().known_of_topic(&name, topic.jobs).await?;
+    let partitions = sources.states().known_of_topic(&name, topic.jobs).await?;
     let mut cursors = BTreeSet::new();
     for index in 0..topic.jobs {
         let partition = StreamRef { tenant: spec.tenant.clone(), name: spec.name.partition(index) };
@@ -35,12 +35,12 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
     for (id, mut groups) in by_shard {
         let shard = shards.route(id);
         let selection = Selection::Groups(spec.tenant.clone());
-        let state = restores.states().latest(shard.clone(), selection.clone()).await?;
+        let state = sources.states().latest(shard.clone(), selection.clone()).await?;
         groups.retain(|group| !HasTopic { group, topic: &spec.name }.evaluate(&state.get()));
         if groups.is_empty() || state.get().level() < FeatureLevel::TOPIC_RECOVERY {
             continue;
         }
-        let past = match restores.reads.as_of.state_at_log_time(shard.clone(), selection, spec.as_of).await {
+        let past = match sources.reads.as_of.state_at_log_time(shard.clone(), selection, spec.as_of).await {
             // The time has just left the recovery window. The group's next commit registers it.
             Err(error) if error.code == Code::NotCovered => continue,
             past => past?,
@@ -48,7 +48,7 @@ pub(super) async fn register(restores: &StreamRestores, spec: &RestoreSpec) -> R
         groups.retain(|group| HasTopic { group, topic: &spec.name }.evaluate(&past));
         for group in groups {
             let op = KafkaOp::AddGroupTopic { group, topic: spec.name.clone() };
-            restores.catalog.change_in(shard.clone(), op.into(), &name).await?;
+            sources.directory.catalog.change_in(shard.clone(), op.into(), &name).await?;
         }
     }
     Ok(())

@@ -6,28 +6,32 @@
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_archive::{Branch, BranchView, Expired, Floor};
 use duramen_shards::errors::expired;
+use duramen_shards::local::LocalNode;
+use duramen_streams::topics::lookup::Directory;
 use duramen_types::{HybridTime, RestoreSpec};
 use futures::future::try_join_all;
 
-use super::StreamRestores;
 use super::holds::bounded;
 use super::topic::wait_for_archive;
 
 /// Waits until the archive has everything that is committed in the shards of the job's topic.
-pub(super) async fn flush(restores: &StreamRestores, spec: &RestoreSpec) -> Result<()> {
+pub(super) async fn flush(directory: &Directory, spec: &RestoreSpec) -> Result<()> {
     let topic = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
     let partitions = spec.topic.as_ref().map_or(1, |topic| topic.jobs);
     if partitions > 1 {
-        restores.states().sync_all().await?;
+        directory.states().sync_all().await?;
     }
-    wait_for_archive(restores, restores.states().known_of_topic(&topic, partitions).await?.by_shard.values())
-        .await
+    wait_for_archive(
+        directory,
+        directory.states().known_of_topic(&topic, partitions).await?.by_shard.values(),
+    )
+    .await
 }
 
 /// Fails with [`Code::NotCovered`] if the branch no longer retains `time`. It reads the horizon from the store, and never ignores it.
-pub(super) async fn check(restores: &StreamRestores, time: HybridTime) -> Result<()> {
+pub(super) async fn check(local: &LocalNode, time: HybridTime) -> Result<()> {
     // Without an archive, the WAL is complete.
-    let Some(archive) = &restores.local.archive else { return Ok(()) };
+    let Some(archive) = &local.archive else { return Ok(()) };
     let (view, history) = archive.cold.history().await?;
     let floor = bounded(Floor::newest(history.store())).await.map_err(|mut error| {
         if error.code == Code::Corruption {

@@ -15,9 +15,10 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::copier::{JOB, Pace, TURN_DURATION, Turn};
+use super::partitioner;
 use super::router::{Output, RecordRouter, RouteError};
+use super::sources::Sources;
 use super::topic::PartitionJob;
-use super::{StreamRestores, partitioner};
 
 /// The bytes that are read ahead for all live partitions together, in addition to one batch for each.
 const READ_AHEAD_BYTES: usize = 32 << 20;
@@ -47,12 +48,7 @@ pub(super) struct NewRecords {
 
 impl NewRecords {
     /// `jobs` are those of all partitions in order, of which the restored topic has the first `partitions`.
-    pub(super) fn new(
-        restores: &StreamRestores,
-        jobs: &[PartitionJob],
-        partitions: u32,
-        keep: KeepNew,
-    ) -> Self {
+    pub(super) fn new(sources: &Sources, jobs: &[PartitionJob], partitions: u32, keep: KeepNew) -> Self {
         let input = |job: &PartitionJob| Input {
             name: job.restore.stream.clone(),
             layout: job.live.clone(),
@@ -72,14 +68,14 @@ impl NewRecords {
                 partitioner: keep.partitioner,
                 outputs: restored.iter().map(|job| Output::new(job.source_end, job.tail)).collect(),
                 batch_bytes: BATCH_BYTES
-                    .min(restores.local.settings.limits.max_batch_bytes)
+                    .min(sources.directory.local.settings.limits.max_batch_bytes)
                     .min(retained.unwrap_or(usize::MAX)),
             },
         }
     }
 
     /// Takes one turn.
-    pub(super) async fn append(&mut self, restores: &StreamRestores, pace: &mut Pace) -> Result<Turn> {
+    pub(super) async fn append(&mut self, sources: &Sources, pace: &mut Pace) -> Result<Turn> {
         let started = Instant::now();
         while !self.order.is_empty() {
             if started.elapsed() > TURN_DURATION || !pace.wait().await {
@@ -87,7 +83,7 @@ impl NewRecords {
             }
             let mut routed = 0;
             while routed < STEP_BYTES
-                && let Some((index, read)) = self.next_batch(restores).await?
+                && let Some((index, read)) = self.next_batch(sources).await?
             {
                 let batch = stored_batch(&self.inputs[index as usize].name, read.batch)?;
                 routed += self
@@ -96,8 +92,8 @@ impl NewRecords {
                     .map_err(|error| self.describe(error))?;
                 tokio::task::consume_budget().await;
             }
-            wait_for_disk_space(&restores.local, routed as u64, JOB).await?;
-            self.commit(restores, pace).await?;
+            wait_for_disk_space(&sources.directory.local, routed as u64, JOB).await?;
+            self.commit(sources, pace).await?;
         }
         if !self.router.covers_copies() {
             let message = format!(
@@ -110,11 +106,11 @@ impl NewRecords {
     }
 
     /// The unrouted batch with the lowest log time, and its partition.
-    async fn next_batch(&mut self, restores: &StreamRestores) -> Result<Option<(u32, ReadBatch)>> {
+    async fn next_batch(&mut self, sources: &Sources) -> Result<Option<(u32, ReadBatch)>> {
         while let Some((time, index)) = self.order.pop_first() {
             let input = &mut self.inputs[index as usize];
             if input.read.is_empty() {
-                input.fill(restores, READ_AHEAD_BYTES / (self.order.len() + 1)).await?;
+                input.fill(sources, READ_AHEAD_BYTES / (self.order.len() + 1)).await?;
             }
             let Some(next) = input.read.front().map(|batch| batch.time) else { continue };
             self.order.insert((next, index));
@@ -125,7 +121,7 @@ impl NewRecords {
         Ok(None)
     }
 
-    async fn commit(&mut self, restores: &StreamRestores, pace: &mut Pace) -> Result<()> {
+    async fn commit(&mut self, sources: &Sources, pace: &mut Pace) -> Result<()> {
         let mut by_partition = BTreeMap::<_, Vec<_>>::new();
         for (index, base, batch) in self.router.take_batches() {
             let header =
@@ -135,7 +131,7 @@ impl NewRecords {
         }
         let appends = by_partition
             .into_iter()
-            .map(|(index, items)| restores.catalog.append_own(&self.inputs[index].name, items));
+            .map(|(index, items)| sources.directory.catalog.append_own(&self.inputs[index].name, items));
         join_all(appends).await.into_iter().collect()
     }
 
@@ -153,9 +149,9 @@ impl NewRecords {
 
 impl Input {
     /// Reads about `bytes`. The read is closed again, because an open one for each partition would take too much memory.
-    async fn fill(&mut self, restores: &StreamRestores, mut bytes: usize) -> Result<()> {
+    async fn fill(&mut self, sources: &Sources, mut bytes: usize) -> Result<()> {
         // The job's hold keeps all originals of the new topic. Its image may lack a tombstone that hides a restored record.
-        let mut session = restores.reads.range(&self.name, self.layout.clone(), self.unread.clone());
+        let mut session = sources.reads.range(&self.name, self.layout.clone(), self.unread.clone());
         while bytes > 0
             && let Some(batch) = session.next().await.transpose()?
         {

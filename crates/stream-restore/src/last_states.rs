@@ -12,8 +12,8 @@ use duramen_shards::shard_map::ShardRef;
 use duramen_state::{Change, Event};
 use duramen_types::{HybridTime, ShardId, StreamName};
 
-use super::StreamRestores;
 use super::plan::Source;
+use super::sources::Sources;
 use crate::stream_history::just_before;
 
 /// The topic whose partitions are loaded.
@@ -44,15 +44,15 @@ impl LastStates {
     /// Transactions that were undecided at the topic's deletion count as aborted. The swap of an undelete adds those that have committed.
     pub(super) async fn get(
         &mut self,
-        restores: &StreamRestores,
+        sources: &Sources,
         topic: DeletedTopic<'_>,
         partition: &StreamRef,
         events: &[Event],
     ) -> Result<Option<Source>> {
-        let shard = restores.local.shards.route_stream(partition);
+        let shard = sources.directory.local.shards.route_stream(partition);
         let loaded = match self.0.entry(shard.id()) {
             Entry::Occupied(loaded) => loaded.into_mut(),
-            Entry::Vacant(missing) => missing.insert(load(restores, &topic, shard, events).await?),
+            Entry::Vacant(missing) => missing.insert(load(sources, &topic, shard, events).await?),
         };
         Ok(loaded.partitions.get(&partition.name).cloned())
     }
@@ -64,13 +64,13 @@ impl LastStates {
 }
 
 async fn load(
-    restores: &StreamRestores,
+    sources: &Sources,
     topic: &DeletedTopic<'_>,
     shard: ShardRef,
     events: &[Event],
 ) -> Result<Loaded> {
     let selection = select_topic(topic.name);
-    let present = restores.states().known(shard.clone(), selection.clone()).await?.get().excerpt(&selection);
+    let present = sources.states().known(shard.clone(), selection.clone()).await?.get().excerpt(&selection);
     // A partition may have been deleted since `events` were read.
     let ends = first_ends(events.iter().chain(present.journal().events()), topic.as_of);
     let mut streams = Vec::new();
@@ -81,8 +81,8 @@ async fn load(
         };
         streams.extend(time.map(|time| (StreamRef { tenant: topic.name.tenant.clone(), name }, time)));
     }
-    let mut states = restores.reads.as_of.streams_at_log_times(shard, &streams).await?;
-    restores.reads.as_of.end_all_transactions(&mut states, topic.as_of).await?;
+    let mut states = sources.reads.as_of.streams_at_log_times(shard, &streams).await?;
+    sources.reads.as_of.end_all_transactions(&mut states, topic.as_of).await?;
     let has_leftovers = streams.iter().any(|(stream, _)| !ends.contains_key(&stream.name));
     let sources = streams.into_iter().zip(states);
     let sources =

@@ -7,6 +7,7 @@ use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_kafka::transactions::listing;
 use duramen_shards::cluster::StateRef;
 use duramen_state::{Selection, ShardState, Stream};
+use duramen_streams::topics::lookup::Directory;
 use duramen_streams::topics::settings;
 use duramen_types::kafka::settings::DELETE_RETENTION_MS;
 use duramen_types::kafka::{CommittedOffset, GroupId, KafkaOp};
@@ -14,8 +15,8 @@ use duramen_types::transaction::{Footprint, GroupOffsets, Step};
 use duramen_types::{ControlOp, CursorName, HybridTime, Offset, RestoreMode, StreamId, StreamName, counted};
 use futures::future::try_join_all;
 
-use super::StreamRestores;
 use super::links::inputs_of;
+use super::sources::Sources;
 
 const OFFSETS_PER_ENTRY: usize = 100;
 /// The root's job carries all offsets in one entry.
@@ -48,7 +49,7 @@ impl OffsetPlan {
 }
 
 pub(super) struct LinkedGroups<'a> {
-    pub(super) restores: &'a StreamRestores,
+    pub(super) sources: &'a Sources,
     pub(super) root: &'a StreamRef,
     pub(super) footprint: &'a Footprint,
 }
@@ -69,8 +70,8 @@ impl LinkedGroups<'_> {
             return Ok(plan);
         }
         let tenant = &self.root.tenant;
-        let past = self.restores.reads.as_of.all_states(Selection::Tenant(tenant.clone()), time).await?;
-        let present = self.restores.states().latest_of_all(Selection::Tenant(tenant.clone())).await?;
+        let past = self.sources.reads.as_of.all_states(Selection::Tenant(tenant.clone()), time).await?;
+        let present = self.sources.states().latest_of_all(Selection::Tenant(tenant.clone())).await?;
         for id in self.ids() {
             let topics = inputs_of(&self.state_of(&id).await?.get(), &id);
             for (past, present) in past.iter().zip(&present) {
@@ -94,8 +95,8 @@ impl LinkedGroups<'_> {
     }
 
     async fn state_of(&self, id: &GroupId) -> Result<StateRef> {
-        let shard = self.restores.local.shards.route_group(id);
-        self.restores.states().latest(shard, Selection::Groups(id.tenant.clone())).await
+        let shard = self.sources.directory.local.shards.route_group(id);
+        self.sources.states().latest(shard, Selection::Groups(id.tenant.clone())).await
     }
 
     fn is_input(&self, stream: &Stream) -> bool {
@@ -176,7 +177,7 @@ impl LinkedGroups<'_> {
 
     /// A group that has members.
     pub(super) async fn find_active(&self) -> Result<Option<CursorName>> {
-        let StreamRestores { local, .. } = self.restores;
+        let local = &self.sources.directory.local;
         for id in self.ids() {
             let state = self.state_of(&id).await?;
             let state = state.get();
@@ -194,9 +195,10 @@ impl LinkedGroups<'_> {
     /// Makes the groups' clients wait while the root's job runs. A block that outlives the job only costs them a lookup.
     pub(super) async fn set_blocked(&self, is_blocked: bool) -> Result<()> {
         for group in self.ids() {
-            let shard = self.restores.local.shards.route_group(&group);
+            let shard = self.sources.directory.local.shards.route_group(&group);
             let steps = vec![Step::BlockGroup { group, root: is_blocked.then(|| self.root.name.clone()) }];
-            self.restores
+            self.sources
+                .directory
                 .catalog
                 .change_in(shard, ControlOp::Transactions { steps, is_cleanup: false }, self.root)
                 .await?;
@@ -206,7 +208,7 @@ impl LinkedGroups<'_> {
 
     /// Aborts the transactions with pending offsets of the blocked groups. Returns whether there were none.
     pub(super) async fn end_transactions(&self) -> Result<bool> {
-        let directory = &self.restores.directory;
+        let directory = &self.sources.directory;
         let mut open = listing::list(directory, &self.root.tenant).await?;
         open.retain(|found| self.footprint.groups.iter().any(|group| found.groups.contains(group.as_str())));
         for found in &open {
@@ -226,8 +228,9 @@ impl LinkedGroups<'_> {
             BTreeSet::from_iter(restored.map(|((name, partition), _)| (name.clone(), partition.topic())));
         for (name, topic) in inputs {
             let group = GroupId { tenant: self.root.tenant.clone(), name };
-            let shard = self.restores.local.shards.route_group(&group);
-            self.restores
+            let shard = self.sources.directory.local.shards.route_group(&group);
+            self.sources
+                .directory
                 .catalog
                 .change_in(shard, KafkaOp::AddGroupTopic { group, topic }.into(), self.root)
                 .await?;
@@ -237,10 +240,10 @@ impl LinkedGroups<'_> {
 
     /// Commits the offsets that differ. Returns whether none did.
     pub(super) async fn set_offsets(&self, offsets: &GroupOffsets, decided: HybridTime) -> Result<bool> {
-        let StreamRestores { catalog, local, .. } = self.restores;
+        let Directory { catalog, local, .. } = &*self.sources.directory;
         let tenant = &self.root.tenant;
         let mut commits = Vec::new();
-        for state in self.restores.states().latest_of_all(Selection::Tenant(tenant.clone())).await? {
+        for state in self.sources.states().latest_of_all(Selection::Tenant(tenant.clone())).await? {
             let state = state.get();
             let mut by_group = BTreeMap::<_, Vec<_>>::new();
             for ((group, partition), wanted) in offsets {

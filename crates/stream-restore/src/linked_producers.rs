@@ -6,23 +6,22 @@
 use duramen_api::{Code, Result};
 use duramen_kafka::transactions::listing;
 use duramen_state::{LastDecision, Selection, ShardState};
+use duramen_streams::topics::lookup::Directory;
 use duramen_types::transaction::{Cause, Footprint};
 use duramen_types::{HybridTime, TenantName};
-
-use super::StreamRestores;
 
 /// Fences each id that [may be linked](may_be_linked), and returns whether all are fenced. If not, one has just ended a transaction, and
 /// the caller must try again.
 ///
 /// The linked topics and groups must be blocked, so that no further commit can involve them.
 pub(super) async fn fence(
-    restores: &StreamRestores,
+    directory: &Directory,
     tenant: &TenantName,
     linked: &Footprint,
     time: HybridTime,
 ) -> Result<bool> {
     let mut to_fence = Vec::new();
-    for state in restores.states().latest_of_all(Selection::Transactions(Some(tenant.clone()))).await? {
+    for state in directory.states().latest_of_all(Selection::Transactions(Some(tenant.clone()))).await? {
         let state = state.get();
         for last in state.transactions().decisions.iter() {
             let is_fenced = last.is_retired || last.decision.cause == Cause::Forced;
@@ -33,7 +32,7 @@ pub(super) async fn fence(
     }
     let mut are_all_fenced = true;
     for (coordinator, key) in to_fence {
-        match listing::fence(&restores.directory, coordinator, key).await {
+        match listing::fence(directory, coordinator, key).await {
             Err(error) if error.code == Code::InvalidArgument => are_all_fenced = false,
             result => result?,
         }

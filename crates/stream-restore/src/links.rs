@@ -8,18 +8,18 @@ use duramen_types::kafka::GroupId;
 use duramen_types::transaction::Footprint;
 use duramen_types::{FeatureLevel, HybridTime, StreamName};
 
-use super::StreamRestores;
+use super::sources::Sources;
 
 /// Everything that commits after `time` have linked to the topic, directly or not. `None` if no such commit concerns it.
 pub(super) async fn find(
-    restores: &StreamRestores,
+    sources: &Sources,
     topic: &StreamRef,
     time: HybridTime,
 ) -> Result<Option<Footprint>> {
-    if restores.local.shards.meta().view.level() < FeatureLevel::TRANSACTIONS {
+    if sources.directory.local.shards.meta().view.level() < FeatureLevel::TRANSACTIONS {
         return Ok(None);
     }
-    let states = restores.states().latest_of_all(Selection::Links(topic.tenant.clone())).await?;
+    let states = sources.states().latest_of_all(Selection::Links(topic.tenant.clone())).await?;
     let mut graph = Graph::default();
     let mut last_commits = BTreeMap::new();
     for state in &states {
@@ -39,8 +39,8 @@ pub(super) async fn find(
         let mut inputs = Vec::from_iter(states.iter().flat_map(|state| inputs_of(&state.get(), &id)));
         if inputs.is_empty() {
             // The group was deleted since.
-            let shard = restores.local.shards.route_group(&id);
-            let past = restores
+            let shard = sources.directory.local.shards.route_group(&id);
+            let past = sources
                 .reads
                 .as_of
                 .state_at_log_time(shard, Selection::Groups(id.tenant.clone()), last_commit)

@@ -12,37 +12,36 @@ use duramen_api::{Code, Result, StreamRef};
 use duramen_shards::query::StreamQuery;
 use duramen_state::ShardState;
 use duramen_streams::topics::consumers::consuming_groups;
+use duramen_streams::topics::lookup::Directory;
 use duramen_streams::topics::lookup::Partition;
 use duramen_types::{ControlOp, CursorName, RestoreSpec};
 use futures::future::join_all;
 
-use super::StreamRestores;
-
 pub(super) struct NewConsumers<'a> {
-    restores: &'a StreamRestores,
+    directory: &'a Directory,
     topic: StreamRef,
     groups: BTreeSet<CursorName>,
 }
 
 impl<'a> NewConsumers<'a> {
     /// The groups that consume the job's live topic. There are none unless the job keeps its records.
-    pub(super) async fn find(restores: &'a StreamRestores, job: &RestoreSpec) -> Result<Self> {
+    pub(super) async fn find(directory: &'a Directory, job: &RestoreSpec) -> Result<Self> {
         let topic = StreamRef { tenant: job.tenant.clone(), name: job.name.clone() };
         let mut groups = BTreeSet::new();
         if job.extension.keep_new.is_some() && job.live.is_some() {
-            groups = consuming_groups(&restores.directory, &topic).await?;
+            groups = consuming_groups(directory, &topic).await?;
         }
-        Ok(Self { restores, topic, groups })
+        Ok(Self { directory, topic, groups })
     }
 
     /// Gives each group the first offset of those partitions in which it has none. A pending swap moves it to the first restored offset.
     pub(super) async fn start(&self, indexes: Range<u32>) -> Result<()> {
-        let Self { restores, topic, groups } = self;
+        let Self { directory, topic, groups } = self;
         if groups.is_empty() {
             return Ok(());
         }
-        restores.states().sync_all().await?;
-        let states = restores.states().known_of_topic(topic, indexes.end).await?;
+        directory.states().sync_all().await?;
+        let states = directory.states().known_of_topic(topic, indexes.end).await?;
         for group in groups {
             let missing = Vec::from_iter(indexes.clone().filter_map(|index| {
                 let partition = Partition::new(topic, index).stream;
@@ -50,7 +49,7 @@ impl<'a> NewConsumers<'a> {
                 Some((partition, op))
             }));
             let commits = Vec::from_iter(
-                missing.iter().map(|(partition, op)| restores.catalog.change(partition, op.clone())),
+                missing.iter().map(|(partition, op)| directory.catalog.change(partition, op.clone())),
             );
             // A partition at its limit of cursors must not stall a decided restore.
             let mut errors = join_all(commits).await.into_iter().filter_map(Result::err);

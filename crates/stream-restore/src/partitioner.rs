@@ -10,8 +10,8 @@ use duramen_state::Layout;
 use duramen_streams::bulk_appends::stored_batch;
 use duramen_types::{Offset, Partitioner};
 
-use super::StreamRestores;
 use super::plan::Plan;
+use super::sources::Sources;
 
 /// A sample has the keys of the last records of the partitions that were appended to most.
 const SAMPLED_PARTITIONS: usize = 16;
@@ -37,11 +37,11 @@ pub(super) fn unknown(topic: &StreamRef) -> Error {
 }
 
 /// Chooses the partitioner for the kept records. Returns `None` if it is unknown, but the new records seem to have no keys.
-pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<Option<Partitioner>> {
+pub(super) async fn choose(sources: &Sources, plans: &[Plan]) -> Result<Option<Partitioner>> {
     let spec = &plans[0].spec;
     let topic = StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() };
     let partitions = spec.topic.as_ref().map_or(1, |restore| restore.topic.config.partitions);
-    let state = restores.states().known_of(&topic).await?;
+    let state = sources.states().known_of(&topic).await?;
     let has_same_partitions = spec.live.is_none_or(|live| {
         // A topic that has grown to this count has older records in the wrong partitions.
         state
@@ -53,18 +53,18 @@ pub(super) async fn choose(restores: &StreamRestores, plans: &[Plan]) -> Result<
     }
     let restored =
         plans.iter().map(|plan| (Layout::of_restore(&plan.spec), plan.spec.first..plan.spec.end)).collect();
-    if let Some(found) = infer(&sample(restores, &topic, restored).await?, partitions) {
+    if let Some(found) = infer(&sample(sources, &topic, restored).await?, partitions) {
         return Ok(Some(found));
     }
-    if has_new_keys(restores, plans).await? { Err(unknown(&topic)) } else { Ok(None) }
+    if has_new_keys(sources, plans).await? { Err(unknown(&topic)) } else { Ok(None) }
 }
 
-async fn has_new_keys(restores: &StreamRestores, plans: &[Plan]) -> Result<bool> {
+async fn has_new_keys(sources: &Sources, plans: &[Plan]) -> Result<bool> {
     let mut searched = 0;
     for plan in plans {
         let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.name.clone() };
-        let layout = restores.states().query(&name, OriginalsOf).await?;
-        let mut session = restores.reads.range(&name, layout, plan.replaced_offsets());
+        let layout = sources.states().query(&name, OriginalsOf).await?;
+        let mut session = sources.reads.range(&name, layout, plan.replaced_offsets());
         while searched < SEARCHED_BYTES
             && let Some(read) = session.next().await.transpose()?
         {
@@ -81,7 +81,7 @@ async fn has_new_keys(restores: &StreamRestores, plans: &[Plan]) -> Result<bool>
 }
 
 async fn sample(
-    restores: &StreamRestores,
+    sources: &Sources,
     topic: &StreamRef,
     partitions: Vec<(Layout, Range<Offset>)>,
 ) -> Result<Sample> {
@@ -92,7 +92,7 @@ async fn sample(
     for (index, (layout, offsets)) in partitions {
         let name = StreamRef { tenant: topic.tenant.clone(), name: topic.name.partition(index) };
         let start = offsets.start.max(Offset::new(offsets.end.get().saturating_sub(SAMPLED_RECORDS)));
-        let mut session = restores.reads.range(&name, layout, start..offsets.end);
+        let mut session = sources.reads.range(&name, layout, start..offsets.end);
         while let Some(read) = session.next().await.transpose()? {
             let records = stored_batch(&name, read.batch)?
                 .records(read.base)

@@ -22,8 +22,9 @@ use super::effects::{Effects, count_deleted, deletion_after};
 use super::job::Job;
 use super::last_states::{DeletedTopic, LastStates};
 use super::plan::{Plan, Source};
+use super::sources::Sources;
 use super::untrim::compaction_advice;
-use super::{StreamRestores, links, partitioner, revert};
+use super::{links, partitioner, revert};
 use crate::stream_history::just_before;
 
 /// Which warnings a plan has. The full ones may need further past states, which would make a tenant restore slow.
@@ -35,7 +36,7 @@ pub(super) enum Detail {
 }
 
 pub(super) struct Planner<'a> {
-    restores: &'a StreamRestores,
+    sources: &'a Sources,
     /// The source's name.
     topic: StreamRef,
     as_of: HybridTime,
@@ -59,9 +60,9 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(restores: &'a StreamRestores, topic: StreamRef, as_of: HybridTime) -> Self {
+    pub(super) fn new(sources: &'a Sources, topic: StreamRef, as_of: HybridTime) -> Self {
         Self {
-            restores,
+            sources,
             topic,
             as_of,
             states: BTreeMap::new(),
@@ -84,8 +85,8 @@ impl<'a> Planner<'a> {
         detail: Detail,
     ) -> BoxFuture<'b, Result<(Plan, TopicRestorePlan)>> {
         Box::pin(async move {
-            let restores = self.restores;
-            let shard = restores.local.shards.id_of_stream(&self.topic);
+            let sources = self.sources;
+            let shard = sources.directory.local.shards.id_of_stream(&self.topic);
             self.states.insert(shard, Arc::clone(&source.state));
             let partitions =
                 TopicOf.evaluate(&source.state, &self.topic).map_or(1, |topic| topic.config.partitions);
@@ -93,7 +94,7 @@ impl<'a> Planner<'a> {
                 self.events_of(&request.stream).await?
             } else {
                 let (events, evicted) =
-                    restores.states().query(&request.stream, EventsOf(&self.topic)).await?;
+                    sources.states().query(&request.stream, EventsOf(&self.topic)).await?;
                 self.lacks_events |= evicted > Some(self.as_of);
                 events
             };
@@ -104,13 +105,13 @@ impl<'a> Planner<'a> {
                 last: None,
                 events: &events,
             };
-            let mut first = restores.states().query(&request.target(), plan).await??;
+            let mut first = sources.states().query(&request.target(), plan).await??;
             let jobs = first.spec.topic.as_ref().map_or(1, |topic| topic.jobs);
             (0..jobs).try_for_each(|index| {
-                restores.local.shards.check_recovered(&Partition::new(&self.topic, index).stream)
+                sources.directory.local.shards.check_recovered(&Partition::new(&self.topic, index).stream)
             })?;
             if jobs > 1 || request.keep_new || first.spec.mode == RestoreMode::Replace {
-                restores.states().sync_all().await?;
+                sources.states().sync_all().await?;
             }
             self.keep_transactions_whole(&mut first.spec).await?;
             self.remember_compaction(&mut first).await?;
@@ -134,24 +135,25 @@ impl<'a> Planner<'a> {
             check_size_limit(&plans)?;
             check_keeps_all_keys(&plans)?;
             if request.keep_new && request.partitioner.is_none() {
-                let partitioner = partitioner::choose(restores, &plans).await?;
+                let partitioner = partitioner::choose(sources, &plans).await?;
                 plans[0].spec.extension.keep_new = Some(KeepNew { partitioner });
             }
             let omitted = self.count_omitted(&plans, detail).await?;
-            let sources = restores.states().known_of_topic(&self.topic, jobs).await?;
+            let present = sources.states().known_of_topic(&self.topic, jobs).await?;
             let rescued = plans.iter().filter_map(|plan| plan.spec.source_name.rescued());
             let rescued = rescued
                 .filter(|name| {
                     self.has_later_records(
-                        &sources,
+                        &present,
                         &StreamRef { tenant: self.topic.tenant.clone(), name: name.clone() },
                     )
                 })
                 .collect();
             let omitted_rescued =
-                plans[1..].iter().filter_map(|plan| self.omitted_rescued(&sources, &plan.spec)).collect();
-            let dropped = self.count_dropped(&sources, &plans);
-            let loss = restores.local.shards.loss_at(self.as_of, |shard| self.states.contains_key(&shard));
+                plans[1..].iter().filter_map(|plan| self.omitted_rescued(&present, &plan.spec)).collect();
+            let dropped = self.count_dropped(&present, &plans);
+            let loss =
+                sources.directory.local.shards.loss_at(self.as_of, |shard| self.states.contains_key(&shard));
             let effects = Effects {
                 plans: &plans,
                 omitted,
@@ -181,7 +183,7 @@ impl<'a> Planner<'a> {
         request.restore_cursors = parent.extension.restores_cursors;
         let (source, last) = self.sources_of(index, topic).await?;
         let events = self.events_of(&request.stream).await?;
-        let present = self.restores.states().known_of(&request.target()).await?;
+        let present = self.sources.states().known_of(&request.target()).await?;
         let mut plan = if source.is_some() || is_untrim {
             let as_of = source.as_ref().map_or(self.as_of, |source| source.time);
             let source = source.as_ref().map(|source| &*source.state);
@@ -218,7 +220,7 @@ impl<'a> Planner<'a> {
         }
         // The parent must not begin unless every partition can.
         if !plan.spec.extension.pieces.is_empty() && !plan.spec.extension.is_instant {
-            self.restores.require_topic_recovery().await?;
+            self.sources.require_topic_recovery().await?;
         }
         Ok(plan)
     }
@@ -243,9 +245,9 @@ impl<'a> Planner<'a> {
             self.events.clear();
         }
         self.events_of(partition).await?;
-        let events = &self.events[&self.restores.local.shards.id_of_stream(partition)];
+        let events = &self.events[&self.sources.directory.local.shards.id_of_stream(partition)];
         let deleted = DeletedTopic { name: &first, partitions, as_of: self.as_of };
-        let last = self.last_states.get(self.restores, deleted, partition, events).await?;
+        let last = self.last_states.get(self.sources, deleted, partition, events).await?;
         // With a later version, it has missed the deletion, and is a part of the undeleted topic or of another one.
         let is_unchanged = |last: &Source| {
             TopicOf.evaluate(&last.state, partition).is_some_and(|own| own.version <= self.as_of)
@@ -258,25 +260,22 @@ impl<'a> Planner<'a> {
     }
 
     async fn state_of(&mut self, stream: &StreamRef) -> Result<Arc<ShardState>> {
-        let shard = self.restores.local.shards.id_of_stream(stream);
+        let shard = self.sources.directory.local.shards.id_of_stream(stream);
         if let Some(state) = self.states.get(&shard) {
             return Ok(Arc::clone(state));
         }
-        let state = self.restores.source_at_log_time(stream, self.as_of).await?.state;
+        let state = self.sources.at_log_time(stream, self.as_of).await?.state;
         Ok(Arc::clone(self.states.entry(shard).or_insert(state)))
     }
 
     async fn events_of(&mut self, stream: &StreamRef) -> Result<Vec<Event>> {
-        let shard = self.restores.local.shards.route_stream(stream);
+        let shard = self.sources.directory.local.shards.route_stream(stream);
         if !self.events.contains_key(&shard.id()) {
             let mut events = Vec::<Event>::new();
             let mut until = HybridTime::MAX;
             let complete_since = loop {
-                let (mut older, complete_since) = self
-                    .restores
-                    .history
-                    .topic_events(shard.clone(), &self.topic, self.as_of..=until)
-                    .await?;
+                let (mut older, complete_since) =
+                    self.sources.history.topic_events(shard.clone(), &self.topic, self.as_of..=until).await?;
                 // An older state has an earlier version of a merged trim.
                 older.retain(|old| !events.iter().any(|event| event.began() == old.began()));
                 events.extend(older);
@@ -297,7 +296,7 @@ impl<'a> Planner<'a> {
         if spec.mode != RestoreMode::Undelete
             && let Some(topic) = spec.topic.as_mut().filter(|topic| topic.until_deletion && topic.jobs > 1)
         {
-            topic.until_deletion = match links::find(self.restores, &self.topic, self.as_of).await {
+            topic.until_deletion = match links::find(self.sources, &self.topic, self.as_of).await {
                 // The cluster has forgotten the links, or the inputs of a deleted group.
                 Err(error) if matches!(error.code, Code::InvalidArgument | Code::NotCovered) => false,
                 found => found?.is_none(),
@@ -314,7 +313,7 @@ impl<'a> Planner<'a> {
         if plan.spec.mode == RestoreMode::Copy || !plan.events.iter().any(is_later_change) {
             return Ok(());
         }
-        let state = self.restores.source_at_log_time(&self.topic, just_before(deleted.time)).await?.state;
+        let state = self.sources.at_log_time(&self.topic, just_before(deleted.time)).await?.state;
         let last = state.kafka().topics.get(deleted.stream);
         if let Some(restored) = &mut plan.spec.topic
             && state.level() >= FeatureLevel::COMPACTION
@@ -333,7 +332,7 @@ impl<'a> Planner<'a> {
         let name = StreamRef { tenant: plan.spec.tenant.clone(), name: plan.spec.source_name.clone() };
         let offsets = plan.spec.first..plan.spec.end;
         if let Some(batch) =
-            self.restores.reads.range(&name, Layout::of_restore(&plan.spec), offsets).next().await
+            self.sources.reads.range(&name, Layout::of_restore(&plan.spec), offsets).next().await
         {
             plan.align_with(&batch?);
         }
@@ -345,7 +344,7 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         if self.groups.is_none() {
-            self.groups = Some(consuming_groups(&self.restores.directory, &self.topic).await?);
+            self.groups = Some(consuming_groups(&self.sources.directory, &self.topic).await?);
         }
         let added = plan.add_new_consumers(self.groups.get_or_insert_default());
         if plan.spec.first < plan.spec.end {
@@ -409,8 +408,7 @@ impl<'a> Planner<'a> {
         }
         let partitions = match detail {
             Detail::Full => {
-                let state =
-                    self.restores.source_at_log_time(&self.topic, just_before(deleted.time)).await?.state;
+                let state = self.sources.at_log_time(&self.topic, just_before(deleted.time)).await?.state;
                 state.kafka().topics.get(deleted.stream).map_or(1, |topic| topic.config.partitions)
             }
             Detail::Brief => self.count_deleted_partitions(deleted.time).await?,
@@ -450,7 +448,7 @@ impl<'a> Planner<'a> {
     /// The partition's `~rescued` stream at the restored time, if the restored partition has none. Only partition 0 gets its own back.
     fn omitted_rescued(&self, sources: &TopicStates<'_>, spec: &RestoreSpec) -> Option<StreamName> {
         let stream = StreamRef { tenant: spec.tenant.clone(), name: spec.source_name.rescued()? };
-        let past = self.states.get(&self.restores.local.shards.id_of_stream(&stream))?;
+        let past = self.states.get(&self.sources.directory.local.shards.id_of_stream(&stream))?;
         past.stream_id(&stream.tenant, &stream.name)?;
         let is_missing = spec.mode == RestoreMode::Copy || sources.query(&stream, BoundsOf).is_none();
         is_missing.then_some(stream.name)
@@ -585,23 +583,19 @@ fn check_keeps_all_keys(plans: &[Plan]) -> Result<()> {
 
 /// Moves a time at which a restore was swapping the topic's partitions in to before the first swap. Otherwise the undo of a rollback, whose
 /// event is the last swap, would bring back only partition 0.
-pub(super) async fn before_swaps(
-    restores: &StreamRestores,
-    topic: &StreamRef,
-    source: Source,
-) -> Result<Source> {
+pub(super) async fn before_swaps(sources: &Sources, topic: &StreamRef, source: Source) -> Result<Source> {
     let jobs = source.state.restores();
     let job = jobs.of_name(&topic.tenant, &topic.name).and_then(|copy| jobs.jobs().get(&copy));
     let Some(job) = job.filter(|job| Job::of(&job.spec).is_decided) else {
         return Ok(source);
     };
     if let Some(decided) = job.spec.extension.decided {
-        return restores.source_at_log_time(topic, just_before(decided)).await;
+        return sources.at_log_time(topic, just_before(decided)).await;
     }
     let mut time = source.time;
-    for shard in restores.local.shards.route_data_shards() {
+    for shard in sources.directory.local.shards.route_data_shards() {
         let (events, complete_since) =
-            restores.history.topic_events(shard, topic, job.started..=source.time).await?;
+            sources.history.topic_events(shard, topic, job.started..=source.time).await?;
         if complete_since > job.started {
             let message = format!(
                 "topic {topic} was being restored at that time, and the history lacks the steps of that restore; choose a time before its \
@@ -615,5 +609,5 @@ pub(super) async fn before_swaps(
         });
         time = swaps.map(|swap| just_before(swap.time)).fold(time, HybridTime::min);
     }
-    restores.source_at_log_time(topic, time).await
+    sources.at_log_time(topic, time).await
 }

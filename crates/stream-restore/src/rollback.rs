@@ -10,29 +10,38 @@ use duramen_api::{Code, Error, RestoreRequest, Result, StreamRef};
 use duramen_failpoint::Rule;
 use duramen_shards::query::stream::{LiveId, RunningJob, RunningRestore};
 use duramen_state::Selection;
+use duramen_streams::topics::lookup::Directory;
 use duramen_streams::topics::lookup::Partition;
 use duramen_types::transaction::{Footprint, Rollback, RollbackRole, Step};
 use duramen_types::{ControlOp, FeatureLevel, HybridTime, RestoreSpec, StreamId, StreamName};
 
 use super::job::Kind;
+use super::jobs::Jobs;
 use super::linked_groups::LinkedGroups;
 use super::planner::Detail;
 use super::protocol::Participants;
 use super::rollback_plan::member_request;
 use super::topic::{HasForgotten, Partitions, has_cancellation, wait_for_archive};
-use super::{StreamRestores, linked_producers, links};
+use super::{linked_producers, links};
 
 /// The running job of a topic's partition 0.
 pub(super) struct RollbackJob<'a> {
-    restores: &'a StreamRestores,
+    jobs: &'a Jobs,
+    directory: &'a Directory,
     id: StreamId,
     spec: &'a RestoreSpec,
     topic: StreamRef,
 }
 
 impl<'a> RollbackJob<'a> {
-    pub(super) fn new(restores: &'a StreamRestores, id: StreamId, spec: &'a RestoreSpec) -> Self {
-        Self { restores, id, spec, topic: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() } }
+    pub(super) fn new(jobs: &'a Jobs, id: StreamId, spec: &'a RestoreSpec) -> Self {
+        Self {
+            jobs,
+            directory: &jobs.sources.directory,
+            id,
+            spec,
+            topic: StreamRef { tenant: spec.tenant.clone(), name: spec.name.clone() },
+        }
     }
 
     fn named(&self, name: &StreamName) -> StreamRef {
@@ -40,7 +49,7 @@ impl<'a> RollbackJob<'a> {
     }
 
     const fn groups<'b>(&'b self, rollback: &'b Rollback) -> LinkedGroups<'b> {
-        LinkedGroups { restores: self.restores, root: &self.topic, footprint: &rollback.footprint }
+        LinkedGroups { sources: &self.jobs.sources, root: &self.topic, footprint: &rollback.footprint }
     }
 
     /// The topics of a root's members. Any other job has none.
@@ -55,7 +64,7 @@ impl<'a> RollbackJob<'a> {
     }
 
     async fn running(&self, topic: &StreamRef) -> Result<Option<RunningJob>> {
-        Ok(self.restores.states().latest_of(topic).await?.query(topic, RunningRestore))
+        Ok(self.directory.states().latest_of(topic).await?.query(topic, RunningRestore))
     }
 
     async fn member(&self, topic: &StreamRef) -> Result<Option<RunningJob>> {
@@ -88,11 +97,11 @@ impl<'a> RollbackJob<'a> {
                 continue;
             }
             let Some((request, source)) =
-                member_request(self.restores, &own, &topic.name, self.spec.as_of).await?
+                member_request(&self.jobs.sources, &own, &topic.name, self.spec.as_of).await?
             else {
                 continue;
             };
-            self.restores.start(&request, &source, Detail::Brief, self.member_role()).await?;
+            self.jobs.start(&request, &source, Detail::Brief, self.member_role()).await?;
         }
         Ok(())
     }
@@ -109,9 +118,9 @@ impl<'a> RollbackJob<'a> {
 
     async fn was_cancelled_in(&self, topic: &StreamRef) -> Result<bool> {
         let began = self.spec.topic.as_ref().map_or(HybridTime::MAX, |own| own.topic.version);
-        self.restores.states().sync_all().await?;
-        let count = self.restores.partition_count(topic).await?.max(1);
-        let states = self.restores.states().known_of_topic(topic, count).await?;
+        self.directory.states().sync_all().await?;
+        let count = self.jobs.sources.partition_count(topic).await?.max(1);
+        let states = self.directory.states().known_of_topic(topic, count).await?;
         let has_forgotten = |index| states.query(&Partition::new(topic, index).stream, HasForgotten(began));
         Ok(has_cancellation(&states, topic, began) || (0..count).any(has_forgotten))
     }
@@ -120,7 +129,7 @@ impl<'a> RollbackJob<'a> {
     pub(super) async fn have_members_begun(&self) -> Result<bool> {
         for topic in self.other_topics() {
             let Some(member) = self.member(&topic).await? else { return Ok(false) };
-            if let Some(partitions) = Partitions::of(self.restores, &member.job.spec)
+            if let Some(partitions) = Partitions::of(&self.jobs.sources, &member.job.spec)
                 && !partitions.have_begun(member.id).await?
             {
                 return Ok(false);
@@ -133,7 +142,7 @@ impl<'a> RollbackJob<'a> {
     /// After it has returned true, the job never has to prepare again.
     pub(super) async fn prepare(&self) -> Result<bool> {
         let kind = Kind::of(self.spec);
-        let has_transactions = self.restores.local.shards.meta().view.level() >= FeatureLevel::TRANSACTIONS;
+        let has_transactions = self.directory.local.shards.meta().view.level() >= FeatureLevel::TRANSACTIONS;
         // A `~rescued` stream belongs to no topic, so no transaction writes to it.
         if !has_transactions || !kind.ends_transactions() || self.spec.topic.is_none() {
             return Ok(true);
@@ -164,21 +173,21 @@ impl<'a> RollbackJob<'a> {
     pub(super) async fn has_root_decided(&self) -> Result<bool> {
         let Some(RollbackRole::Member { root, job }) = &self.spec.extension.role else { return Ok(false) };
         let root = &self.named(root);
-        let state = self.restores.states().latest_of(root).await?;
+        let state = self.directory.states().latest_of(root).await?;
         let running = state.query(root, RunningRestore).filter(|running| running.id == *job);
         let Some(decided) = running.and_then(|running| running.job.spec.extension.decided) else {
             return Ok(false);
         };
         // Neither a point in time nor the archive may have a swapped topic without the decision.
-        self.restores.local.clock.adopt(decided);
-        wait_for_archive(self.restores, [&state]).await.map(|()| true)
+        self.directory.local.clock.adopt(decided);
+        wait_for_archive(self.directory, [&state]).await.map(|()| true)
     }
 
     /// Whether all partitions of a job's topic are blocked, copied and without open transactions.
     async fn is_prepared(&self, spec: &RestoreSpec) -> Result<bool> {
         let topic = self.named(&spec.name);
         let count = spec.topic.as_ref().map_or(1, |topic| topic.jobs);
-        let states = self.restores.states().known_of_topic(&topic, count).await?;
+        let states = self.directory.states().known_of_topic(&topic, count).await?;
         for partition in (0..count).map(|index| Partition::new(&topic, index).stream) {
             let Some(RunningJob { job, tail, .. }) = states.query(&partition, RunningRestore) else {
                 return Ok(false);
@@ -192,7 +201,7 @@ impl<'a> RollbackJob<'a> {
                 ));
             }
             let state = states.by_shard[&states.shards.id_of_stream(&partition)].get();
-            self.restores.local.clock.adopt(state.time());
+            self.directory.local.clock.adopt(state.time());
             let has_open =
                 job.discarded_streams().any(|id| state.transactions().open.of_stream(id).next().is_some());
             if has_open || tail < job.spec.end {
@@ -208,7 +217,7 @@ impl<'a> RollbackJob<'a> {
                 Some(member) if self.is_prepared(&member.job.spec).await? => {}
                 Some(_) => return Ok(false),
                 // It neither existed at the restored time, nor does it now.
-                None if self.restores.states().query(&topic, LiveId).await?.is_none() => {}
+                None if self.directory.states().query(&topic, LiveId).await?.is_none() => {}
                 None => return self.start_members().await.map(|()| false),
             }
         }
@@ -228,7 +237,7 @@ impl<'a> RollbackJob<'a> {
         }
         if links::has_others(&rollback.footprint) {
             let fence = linked_producers::fence(
-                self.restores,
+                self.directory,
                 &self.spec.tenant,
                 &rollback.footprint,
                 self.spec.as_of,
@@ -243,7 +252,8 @@ impl<'a> RollbackJob<'a> {
 
     /// Fails if a transaction has committed between the plan and the blocking of the partitions, and has made further links.
     async fn check_links(&self, planned: &Footprint) -> Result<()> {
-        let found = links::find(self.restores, &self.topic, self.spec.as_of).await?.filter(links::has_others);
+        let found =
+            links::find(&self.jobs.sources, &self.topic, self.spec.as_of).await?.filter(links::has_others);
         let is_covered = found.is_none_or(|found| {
             found.topics.is_subset(&planned.topics) && found.groups.is_subset(&planned.groups)
         });
@@ -251,7 +261,8 @@ impl<'a> RollbackJob<'a> {
     }
 
     async fn archive_all(&self) -> Result<()> {
-        wait_for_archive(self.restores, &self.restores.states().latest_of_all(Selection::Header).await?).await
+        wait_for_archive(self.directory, &self.directory.states().latest_of_all(Selection::Header).await?)
+            .await
     }
 
     /// Takes a decided root's remaining steps, and returns whether only its own swap is left.
@@ -262,7 +273,7 @@ impl<'a> RollbackJob<'a> {
             return Ok(true);
         };
         let Some(decided) = self.spec.extension.decided else { return Ok(false) };
-        self.restores.local.clock.adopt(decided);
+        self.directory.local.clock.adopt(decided);
         for topic in self.other_topics() {
             if self.member(&topic).await?.is_some() {
                 return Ok(false);
@@ -278,7 +289,7 @@ impl<'a> RollbackJob<'a> {
         // Undoing this rollback must include the same topics and groups.
         let steps =
             vec![Step::Link { tenant: self.spec.tenant.clone(), footprint: rollback.footprint.clone() }];
-        self.restores
+        self.directory
             .catalog
             .change(&self.topic, ControlOp::Transactions { steps, is_cleanup: false })
             .await?;

@@ -9,10 +9,12 @@ use duramen_streams::topics::consumers::subscribed_group;
 use duramen_types::transaction::{Footprint, Rollback, RollbackRole};
 use duramen_types::{HybridTime, RestoreMode, StreamEventKind, StreamName, counted};
 
+use super::jobs::Jobs;
 use super::linked_groups::LinkedGroups;
+use super::links;
 use super::plan::Source;
 use super::planner::{Detail, before_swaps};
-use super::{StreamRestores, links};
+use super::sources::Sources;
 
 #[derive(Default)]
 pub(super) struct RollbackPlan {
@@ -22,15 +24,11 @@ pub(super) struct RollbackPlan {
 
 impl RollbackPlan {
     /// Finds and plans the linked topics and groups. Moves the source's time to before any earlier rollback that was swapping its topics in.
-    pub(super) async fn new(
-        restores: &StreamRestores,
-        request: &RestoreRequest,
-        source: &mut Source,
-    ) -> Result<Self> {
+    pub(super) async fn new(jobs: &Jobs, request: &RestoreRequest, source: &mut Source) -> Result<Self> {
         let topic = &request.stream;
         let mode = request.effective_mode().released();
         if request.split_transactions || (mode == RestoreMode::Undelete && request.as_of.is_some()) {
-            let found = links::find(restores, topic, source.time).await;
+            let found = links::find(&jobs.sources, topic, source.time).await;
             let may_split = found
                 .map_or(request.split_transactions, |found| found.as_ref().is_some_and(links::has_others));
             let warning = "Transactions since that time have also changed other topics or groups, which keep their part.";
@@ -38,14 +36,14 @@ impl RollbackPlan {
             return Ok(Self { role, warnings: Vec::from_iter(may_split.then(|| warning.to_owned())) });
         }
         while mode == RestoreMode::Replace
-            && let Some(footprint) = links::find(restores, topic, source.time).await?
+            && let Some(footprint) = links::find(&jobs.sources, topic, source.time).await?
         {
             if links::has_others(&footprint) && !request.linked {
                 return Err(would_split(topic, &footprint));
             }
-            match before_any_swaps(restores, topic, &footprint, source.time).await? {
-                Some(earlier) => *source = restores.source_at_log_time(topic, earlier).await?,
-                None => return Self::linked(restores, request, source.time, footprint).await,
+            match before_any_swaps(&jobs.sources, topic, &footprint, source.time).await? {
+                Some(earlier) => *source = jobs.sources.at_log_time(topic, earlier).await?,
+                None => return Self::linked(jobs, request, source.time, footprint).await,
             }
         }
         let warning =
@@ -55,33 +53,33 @@ impl RollbackPlan {
 
     /// Plans every other topic and every group before anything changes.
     async fn linked(
-        restores: &StreamRestores,
+        jobs: &Jobs,
         request: &RestoreRequest,
         time: HybridTime,
         footprint: Footprint,
     ) -> Result<Self> {
-        let groups = LinkedGroups { restores, root: &request.stream, footprint: &footprint };
+        let groups = LinkedGroups { sources: &jobs.sources, root: &request.stream, footprint: &footprint };
         let mut active = groups.find_active().await?;
         let mut warnings = Vec::new();
         for name in Vec::from_iter(footprint.topics.iter().filter(|name| **name != request.stream.name)) {
-            let Some((mut member, source)) = member_request(restores, request, name, time).await? else {
+            let Some((mut member, source)) = member_request(&jobs.sources, request, name, time).await? else {
                 continue;
             };
-            if restores.running(&member.stream).await?.is_some() {
+            if jobs.running(&member.stream).await?.is_some() {
                 let message = format!(
                     "another restore of the linked topic {name} is running; wait for it, or cancel it"
                 );
                 return Err(Error::new(Code::StreamExists, message));
             }
             if member.effective_mode() == RestoreMode::Replace {
-                active = active
-                    .or(subscribed_group(&restores.directory, &member.stream).await?.map(|group| group.name));
+                active = active.or(subscribed_group(&jobs.sources.directory, &member.stream)
+                    .await?
+                    .map(|group| group.name));
             }
             member.dry_run = true;
-            let discarded =
-                restores.start(&member, &source, Detail::Brief, None).await?.plan.restore.discarded;
+            let discarded = jobs.start(&member, &source, Detail::Brief, None).await?.plan.restore.discarded;
             let discarded = counted(discarded.end.since(discarded.start), "record");
-            warnings.push(match restores.states().query(&member.stream, LiveId).await? {
+            warnings.push(match jobs.sources.states().query(&member.stream, LiveId).await? {
                 Some(_) => format!("Topic {name} is rolled back too, and discards {discarded}."),
                 None => format!("Topic {name} was deleted, and is brought back."),
             });
@@ -147,14 +145,14 @@ fn would_split(topic: &StreamRef, footprint: &Footprint) -> Error {
 
 /// An earlier time, if a restore was swapping one of the topics in at `time`.
 async fn before_any_swaps(
-    restores: &StreamRestores,
+    sources: &Sources,
     root: &StreamRef,
     footprint: &Footprint,
     time: HybridTime,
 ) -> Result<Option<HybridTime>> {
     for name in &footprint.topics {
         let topic = StreamRef { tenant: root.tenant.clone(), name: name.clone() };
-        let source = before_swaps(restores, &topic, restores.source_at_log_time(&topic, time).await?).await?;
+        let source = before_swaps(sources, &topic, sources.at_log_time(&topic, time).await?).await?;
         if source.time < time {
             return Ok(Some(source.time));
         }
@@ -164,15 +162,15 @@ async fn before_any_swaps(
 
 /// The rollback of another topic of the root's request. A topic that was created after `time` becomes empty, unless it is deleted.
 pub(super) async fn member_request(
-    restores: &StreamRestores,
+    sources: &Sources,
     root: &RestoreRequest,
     name: &StreamName,
     time: HybridTime,
 ) -> Result<Option<(RestoreRequest, Source)>> {
     let topic = StreamRef { tenant: root.stream.tenant.clone(), name: name.clone() };
-    let mut source = restores.source_at_log_time(&topic, time).await?;
+    let mut source = sources.at_log_time(&topic, time).await?;
     if LiveId.evaluate(&source.state, &topic).is_none() {
-        if restores.states().latest_of(&topic).await?.query(&topic, LiveId).is_none() {
+        if sources.states().latest_of(&topic).await?.query(&topic, LiveId).is_none() {
             return Ok(None);
         }
         // The newest event comes first. If a restore has brought the topic back, it returns to its state before the deletion.
@@ -181,8 +179,8 @@ pub(super) async fn member_request(
             StreamEventKind::Deleted if event.time <= time => Some(event.just_before),
             _ => None,
         };
-        let found = restores.history.find(&topic, substitute).await?;
-        source = restores.source_at_log_time(&topic, found.unwrap_or(time)).await?;
+        let found = sources.history.find(&topic, substitute).await?;
+        source = sources.at_log_time(&topic, found.unwrap_or(time)).await?;
     }
     let mut request = RestoreRequest::new(topic);
     request.mode = root.mode;

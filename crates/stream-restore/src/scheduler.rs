@@ -13,11 +13,12 @@ use duramen_streams::access_control::{Entry, Limit};
 use duramen_streams::retries::stall_report;
 use duramen_types::{ControlOp, RestoreOp, RestoreSpec, StreamId};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::copier::{Copier, Pace, Turn};
 use super::driver::{Driver, Progress};
+use super::jobs::{Jobs, audit_detail, describe_running};
 use super::rollback::RollbackJob;
-use super::{StreamRestores, audit_detail, describe_running};
 
 /// How often the leadership and the jobs are checked, while the shard has jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,36 +31,38 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Scheduler {
-    restores: Arc<StreamRestores>,
+    jobs: Arc<Jobs>,
     shard: Arc<Shard>,
     copier: Copier,
-    jobs: BTreeMap<StreamId, Progress>,
+    stopping: CancellationToken,
+    progress: BTreeMap<StreamId, Progress>,
     /// The job that had the last turn.
     last: StreamId,
 }
 
 impl Scheduler {
-    pub fn new(restores: Arc<StreamRestores>, shard: Arc<Shard>) -> Self {
-        let copier = Copier::new(restores.clone(), shard.clone());
-        Self { restores, shard, copier, jobs: BTreeMap::new(), last: StreamId::ZERO }
+    pub(super) fn new(jobs: Arc<Jobs>, shard: Arc<Shard>, stopping: CancellationToken) -> Self {
+        let copier = Copier::new(jobs.sources.directory.clone(), jobs.sources.reads.clone(), shard.clone());
+        Self { jobs, shard, copier, stopping, progress: BTreeMap::new(), last: StreamId::ZERO }
     }
 
     /// Runs until the node begins to shut down.
     pub async fn run(mut self) {
-        let restores = self.restores.clone();
+        let jobs = self.jobs.clone();
         let shard = self.shard.clone();
+        let stopping = self.stopping.clone();
         let work = async {
             loop {
                 tokio::select! {
                     biased;
                     () = Box::pin(self.run_jobs()) => {}
-                    () = Box::pin(renew_holds(&restores, &shard)) => {}
+                    () = Box::pin(renew_holds(&jobs, &shard)) => {}
                 }
-                self.jobs.clear();
+                self.progress.clear();
                 shard.view.restores_changed().await;
             }
         };
-        restores.stopping.run_until_cancelled(work).await;
+        stopping.run_until_cancelled(work).await;
     }
 
     /// Returns when the shard has no job.
@@ -90,27 +93,27 @@ impl Scheduler {
     /// The next job in round-robin order that is not waiting.
     fn next_job(&mut self) -> Option<StreamId> {
         if !self.shard.is_leader() {
-            self.jobs.clear();
+            self.progress.clear();
             return None;
         }
         let state = self.shard.local_state();
         let now = Instant::now();
         let jobs = state.restores().jobs();
-        self.jobs.retain(|id, _| jobs.contains_key(id));
+        self.progress.retain(|id, _| jobs.contains_key(id));
         let mut order = jobs.range(self.last.next()..).chain(jobs.range(..=self.last)).map(|(id, _)| *id);
-        order.find(|id| self.jobs.get(id).is_none_or(|job| job.pace.rate.resume_at <= now))
+        order.find(|id| self.progress.get(id).is_none_or(|job| job.pace.rate.resume_at <= now))
     }
 
     async fn take_turn(&mut self, id: StreamId) -> Result<Turn> {
         let found =
             self.shard.local_state().restores().jobs().get(&id).map(|job| (job.spec.clone(), job.started));
         let Some((spec, began)) = found else { return Ok(Turn::Paused) };
-        let restores = &*self.restores;
-        let progress = self.jobs.entry(id).or_insert_with(|| {
-            let rate = share_of_rate(&spec, restores.local.description.shards);
-            Progress::new(Pace::new(rate, restores.access.quotas.throttle(&spec.tenant, Limit::AppendRate)))
+        let jobs = &*self.jobs;
+        let progress = self.progress.entry(id).or_insert_with(|| {
+            let rate = share_of_rate(&spec, jobs.sources.directory.local.description.shards);
+            Progress::new(Pace::new(rate, jobs.access.quotas.throttle(&spec.tenant, Limit::AppendRate)))
         });
-        Driver::new(restores, &self.shard, &mut self.copier, progress, id, &spec).run(began).await
+        Driver::new(jobs, &self.shard, &mut self.copier, progress, id, &spec).run(began).await
     }
 
     async fn finish(&self, id: StreamId) -> Result<()> {
@@ -121,17 +124,13 @@ impl Scheduler {
         if let Some(spec) = spec
             && result.is_ok()
         {
-            RollbackJob::new(&self.restores, id, &spec).release_groups().await;
+            RollbackJob::new(&self.jobs, id, &spec).release_groups().await;
         }
         let failure = result.as_ref().err().map(|error| error.code);
         if failure.is_none_or(Code::may_have_had_effect) {
             let outcome = failure.map_or("ok", Code::as_str);
             let detail = Some(audit_detail(&restore));
-            self.restores.access.trail.record(&Entry {
-                outcome,
-                detail,
-                ..Entry::on("finish_restore", stream)
-            });
+            self.jobs.access.trail.record(&Entry { outcome, detail, ..Entry::on("finish_restore", stream) });
         }
         if failure == Some(Code::StreamExists) {
             let message = format!(
@@ -145,7 +144,7 @@ impl Scheduler {
     /// Delays the job's next turn, and reports an error that won't go away by itself.
     async fn note_failure(&mut self, id: StreamId, error: &Error) {
         let restore = describe_running(&self.shard.local_state(), id);
-        let Some((job, restore)) = self.jobs.get_mut(&id).zip(restore) else { return };
+        let Some((job, restore)) = self.progress.get_mut(&id).zip(restore) else { return };
         let failing_for = job.failures.note(Instant::now());
         job.pace.rate.resume_at = Instant::now() + failing_for.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         // An offset mismatch means that batches of an earlier turn or leader were committed late.
@@ -163,7 +162,13 @@ impl Scheduler {
     }
 
     async fn commit(&self, op: RestoreOp, stream: &StreamRef) -> Result<()> {
-        self.restores.catalog.control(&self.shard, ControlOp::Restore(op), stream).await.map(drop)
+        self.jobs
+            .sources
+            .directory
+            .catalog
+            .control(&self.shard, ControlOp::Restore(op), stream)
+            .await
+            .map(drop)
     }
 }
 
@@ -181,14 +186,14 @@ async fn interrupted(shard: &Shard, id: StreamId) {
 }
 
 /// Keeps the holds of the shard's jobs from lapsing. This function never returns.
-async fn renew_holds(restores: &StreamRestores, shard: &Shard) {
+async fn renew_holds(jobs: &Jobs, shard: &Shard) {
     loop {
         sleep(HOLD_CHECK_INTERVAL).await;
         let holds: BTreeSet<_> =
             shard.local_state().restores().jobs().values().filter_map(|job| job.spec.hold.clone()).collect();
         for (branch, id) in holds {
             if shard.is_leader()
-                && let Err(error) = restores.holds.renew(branch, id).await
+                && let Err(error) = jobs.holds.renew(branch, id).await
             {
                 tracing::warn!(%error, hold = %id, "failed to renew the hold of a stream restore; retrying");
             }

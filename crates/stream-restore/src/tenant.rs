@@ -18,6 +18,7 @@ use super::StreamRestores;
 use super::plan::Source;
 use super::planner::{Detail, before_swaps};
 use super::request::{check_tenant, name_taken};
+use super::sources::Sources;
 use crate::stream_history::NameFilter;
 
 /// A page ends after this many streams, or after this time.
@@ -50,7 +51,7 @@ pub async fn restore_tenant(
             && allowed(name)
     };
     let mut page = TenantRestorePage::default();
-    let missing = find_missing(restores, request, &names, &mut page.warnings).await?;
+    let missing = find_missing(&restores.jobs.sources, request, &names, &mut page.warnings).await?;
     let started = Instant::now();
     let mut warned = BTreeMap::<String, Vec<StreamName>>::new();
     let mut is_last_page = true;
@@ -91,12 +92,12 @@ async fn restore_one(
         return Ok(RestorePlan { restore, rescued: None, cursors: Vec::new(), warnings: Vec::new() });
     }
     let source = match origin {
-        _ if restores.exists(&request.stream).await? => return Err(name_taken(&request.stream)),
+        _ if restores.jobs.sources.exists(&request.stream).await? => return Err(name_taken(&request.stream)),
         Origin::Loaded(Source { state, time }) => {
             before_swaps(
-                restores,
+                &restores.jobs.sources,
                 &request.stream,
-                restores.settled_source(&request.stream, state, time).await?,
+                restores.jobs.sources.settled(&request.stream, state, time).await?,
             )
             .await?
         }
@@ -107,9 +108,9 @@ async fn restore_one(
             );
             return Err(Error::new(Code::InvalidArgument, message));
         }
-        Origin::BeforeDeletion(time) => restores.source_at_log_time(&request.stream, time).await?,
+        Origin::BeforeDeletion(time) => restores.jobs.sources.at_log_time(&request.stream, time).await?,
     };
-    let plan = restores.start(request, &source, Detail::Brief, None).await?.plan;
+    let plan = restores.jobs.start(request, &source, Detail::Brief, None).await?.plan;
     if !request.dry_run {
         on_start(&plan.restore);
     }
@@ -118,7 +119,7 @@ async fn restore_one(
 
 /// The deleted streams. That includes names which a producer has created again, so that the caller learns about them.
 async fn find_missing(
-    restores: &StreamRestores,
+    sources: &Sources,
     request: &TenantRestoreRequest,
     names: NameFilter<'_>,
     warnings: &mut Vec<String>,
@@ -131,7 +132,7 @@ async fn find_missing(
     }
     let tenant = &request.tenant;
     let since = request.as_of.or(request.deleted_since).unwrap_or_default();
-    let deletions = restores.history.deleted(tenant, names, usize::MAX).await?;
+    let deletions = sources.history.deleted(tenant, names, usize::MAX).await?;
     if let Some(start) = deletions.complete_since.filter(|start| since < *start)
         && request.as_of.is_none()
         && request.after.is_none()
@@ -152,13 +153,13 @@ async fn find_missing(
     let Some(time) = request.as_of else { return Ok(deleted) };
     let lacks_deletions = deletions.complete_since > Some(time);
     let mut missing = BTreeMap::new();
-    for shard in restores.local.shards.route_data_shards() {
+    for shard in sources.directory.local.shards.route_data_shards() {
         let selection = Selection::Tenant(tenant.clone());
         let source = Source {
             time,
-            state: restores.reads.as_of.unsettled_state(shard.clone(), selection.clone(), time).await?,
+            state: sources.reads.as_of.unsettled_state(shard.clone(), selection.clone(), time).await?,
         };
-        let present = restores.states().known(shard, selection).await?;
+        let present = sources.states().known(shard, selection).await?;
         let is_missing = |name: &StreamName| {
             let stream = StreamRef { tenant: tenant.clone(), name: name.clone() };
             let Some(live) = present.query(&stream, TopicOf) else { return true };

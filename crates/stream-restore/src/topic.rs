@@ -12,17 +12,18 @@ use duramen_shards::query::StreamQuery;
 use duramen_shards::query::stream::{LiveId, OriginalsOf, RunningJob, RunningRestore, TopicOf};
 use duramen_state::{Layout, ShardState};
 use duramen_streams::bulk_appends::archive_is_lagging;
+use duramen_streams::topics::lookup::Directory;
 use duramen_types::kafka::{KafkaOp, RestoreTotals, TopicRestore};
 use duramen_types::{ControlOp, HybridTime, Offset, RestoreOp, RestoreSpec, RestoreState, StreamId};
 use futures::future::{BoxFuture, join_all};
 
-use super::StreamRestores;
 use super::copier::{JOB, Pace, Turn};
 use super::job::{Kind, Role};
 use super::keep_new::NewRecords;
 use super::new_consumers::NewConsumers;
 use super::planner::Planner;
 use super::protocol::Participants;
+use super::sources::Sources;
 use crate::stream_history::{as_totals, describe_job, replaced_offsets};
 
 /// How long a turn waits for the archive before it fails.
@@ -45,7 +46,7 @@ pub(super) struct PartitionJob {
 
 /// The other partitions of one restore.
 pub(super) struct Partitions<'a> {
-    restores: &'a StreamRestores,
+    sources: &'a Sources,
     parent: RestoreSpec,
     topic: TopicRestore,
     pub(super) planner: Planner<'a>,
@@ -53,35 +54,35 @@ pub(super) struct Partitions<'a> {
 
 impl<'a> Partitions<'a> {
     /// `None` unless the job [coordinates](Role::coordinates) a topic.
-    pub(super) fn of(restores: &'a StreamRestores, parent: &RestoreSpec) -> Option<Self> {
+    pub(super) fn of(sources: &'a Sources, parent: &RestoreSpec) -> Option<Self> {
         if !Role::of(parent).coordinates() {
             return None;
         }
         let topic = parent.topic.clone()?;
         let source = StreamRef { tenant: parent.tenant.clone(), name: parent.source_name.clone() };
         Some(Self {
-            restores,
+            sources,
             parent: parent.clone(),
             topic,
-            planner: Planner::new(restores, source, parent.as_of),
+            planner: Planner::new(sources, source, parent.as_of),
         })
     }
 
     /// Like [`Self::of`], for a job that is known to be running.
     pub(super) async fn of_job(
-        restores: &'a StreamRestores,
+        sources: &'a Sources,
         stream: &StreamRef,
         id: StreamId,
     ) -> Result<Option<Self>> {
-        let running = restores.states().query(stream, RunningRestore).await?;
+        let running = sources.states().query(stream, RunningRestore).await?;
         Ok(running
             .filter(|running| running.id == id)
-            .and_then(|running| Self::of(restores, &running.job.spec)))
+            .and_then(|running| Self::of(sources, &running.job.spec)))
     }
 
     /// The states of the first `partitions`. An unavailable shard is an error, or else only a part of the topic would be swapped.
     async fn states(&self, partitions: u32) -> Result<TopicStates<'a>> {
-        self.restores.states().known_of_topic(&self.target(0), partitions).await
+        self.sources.states().known_of_topic(&self.target(0), partitions).await
     }
 
     fn target(&self, index: u32) -> StreamRef {
@@ -115,8 +116,8 @@ impl<'a> Partitions<'a> {
     /// Starts the jobs that the parent `id` still lacks. A decided parent lacks none.
     pub(super) fn start(&mut self, id: StreamId) -> BoxFuture<'_, Result<Participants>> {
         Box::pin(async move {
-            self.restores.states().sync_all().await?;
-            let Some(started) = Self::of_job(self.restores, &self.target(0), id)
+            self.sources.states().sync_all().await?;
+            let Some(started) = Self::of_job(self.sources, &self.target(0), id)
                 .await?
                 .filter(|started| started.topic.decided.is_none())
             else {
@@ -147,7 +148,7 @@ impl<'a> Partitions<'a> {
                 ));
             }
             // The requesting node and the parent's leader may both be doing this.
-            match commit_all(self.restores, begins).await {
+            match commit_all(&self.sources.directory, begins).await {
                 Err(error) if !self.has_all(&self.jobs(id).await?) => Err(error),
                 _ => Ok(Participants::NotCancelled),
             }
@@ -168,11 +169,15 @@ impl<'a> Partitions<'a> {
                 && states.query(&partition, TopicOf).is_some_and(|own| own.version <= version)
                 && self.job(states, index).is_none()
             {
-                self.restores
+                self.sources
+                    .directory
                     .catalog
                     .change(&partition, KafkaOp::DeletePartition { stream, version }.into())
                     .await?;
-                self.restores.states().sync(&self.restores.local.shards.route_stream(&partition)).await?;
+                self.sources
+                    .states()
+                    .sync(&self.sources.directory.local.shards.route_stream(&partition))
+                    .await?;
             }
         }
         Ok(())
@@ -195,14 +200,14 @@ impl<'a> Partitions<'a> {
         kept: &mut Option<NewRecords>,
         pace: &mut Pace,
     ) -> Result<bool> {
-        self.restores.states().sync_all().await?;
+        self.sources.states().sync_all().await?;
         let jobs = self.jobs(id).await?;
         if !self.has_all(&jobs) || jobs.iter().any(|job| job.tail < job.source_end) {
             return Ok(false);
         }
         // The time at which the last partition was blocked must precede the decision, because it can undo the restore.
         for started in jobs.iter().filter_map(|job| job.restore.started) {
-            self.restores.local.clock.adopt(started);
+            self.sources.directory.local.clock.adopt(started);
         }
         let mut totals = RestoreTotals::default();
         for StreamRestore { offsets, bytes, discarded, .. } in jobs.iter().map(|job| &job.restore) {
@@ -218,9 +223,9 @@ impl<'a> Partitions<'a> {
             // After the loss of all disks, no copy has a record that the live partitions lack.
             self.archive(self.topic.jobs).await?;
             let mut records = kept.take().unwrap_or_else(|| {
-                NewRecords::new(self.restores, &all, self.topic.topic.config.partitions, keep)
+                NewRecords::new(self.sources, &all, self.topic.topic.config.partitions, keep)
             });
-            let turn = Box::pin(records.append(self.restores, pace)).await?;
+            let turn = Box::pin(records.append(self.sources, pace)).await?;
             *kept = Some(records);
             if turn == Turn::Paused {
                 return Ok(false);
@@ -228,7 +233,7 @@ impl<'a> Partitions<'a> {
         }
         // After the loss of all disks, a decided restore has every copy.
         self.archive(self.topic.jobs).await?;
-        commit_all(self.restores, vec![(self.target(0), RestoreOp::Decide(id, totals))]).await?;
+        commit_all(&self.sources.directory, vec![(self.target(0), RestoreOp::Decide(id, totals))]).await?;
         Ok(true)
     }
 
@@ -237,7 +242,7 @@ impl<'a> Partitions<'a> {
     pub(super) async fn swap(&self, id: StreamId) -> Result<()> {
         // After the loss of all disks, a swapped partition has the decision, and a swapped partition 0 has all the others.
         self.archive(1).await?;
-        let groups = Box::pin(NewConsumers::find(self.restores, &self.parent)).await?;
+        let groups = Box::pin(NewConsumers::find(&self.sources.directory, &self.parent)).await?;
         // A swap may remove a group's only offset. Another leader then still finds the group in partition 0.
         Box::pin(groups.start(0..1)).await?;
         self.end(&self.jobs(id).await?, RestoreOp::Finish).await?;
@@ -251,12 +256,12 @@ impl<'a> Partitions<'a> {
         if self.topic.jobs == 1 && self.parent.extension.role.is_none() {
             return Ok(());
         }
-        wait_for_archive(self.restores, self.states(partitions).await?.by_shard.values()).await
+        wait_for_archive(&self.sources.directory, self.states(partitions).await?.by_shard.values()).await
     }
 
     /// Unblocks the partitions of a cancelled parent. If this fails, their jobs cancel themselves.
     pub(super) async fn cancel(&self, id: StreamId) {
-        if self.restores.states().sync_all().await.is_ok()
+        if self.sources.states().sync_all().await.is_ok()
             && let Ok(jobs) = self.jobs(id).await
         {
             let _ = self.end(&jobs, RestoreOp::Cancel).await;
@@ -264,8 +269,11 @@ impl<'a> Partitions<'a> {
     }
 
     async fn end(&self, jobs: &[PartitionJob], op: fn(StreamId) -> RestoreOp) -> Result<()> {
-        commit_all(self.restores, jobs.iter().map(|job| (job.restore.stream.clone(), op(job.id))).collect())
-            .await
+        commit_all(
+            &self.sources.directory,
+            jobs.iter().map(|job| (job.restore.stream.clone(), op(job.id))).collect(),
+        )
+        .await
     }
 
     /// Adds the progress of the partitions to that of their parent. A decided parent includes it already.
@@ -279,12 +287,12 @@ impl<'a> Partitions<'a> {
 
 /// Waits until the archive, if there is one, has everything in these states.
 pub(super) fn wait_for_archive<'a, 's>(
-    restores: &'a StreamRestores,
+    directory: &'a Directory,
     states: impl IntoIterator<Item = &'s StateRef>,
 ) -> BoxFuture<'a, Result<()>> {
     let upload =
-        |state: &StateRef| restores.cluster.wait_for_archive_of(state.shard(), state.get().user_end());
-    let uploads = if restores.local.has_archive() {
+        |state: &StateRef| directory.cluster.wait_for_archive_of(state.shard(), state.get().user_end());
+    let uploads = if directory.local.has_archive() {
         Vec::from_iter(states.into_iter().map(upload))
     } else {
         Vec::new()
@@ -298,19 +306,19 @@ pub(super) fn wait_for_archive<'a, 's>(
 }
 
 /// Whether the job belongs to a parent that has ended.
-pub(super) async fn is_orphan(restores: &StreamRestores, spec: &RestoreSpec) -> Result<bool> {
+pub(super) async fn is_orphan(directory: &Directory, spec: &RestoreSpec) -> Result<bool> {
     let Some((parent, (name, _))) =
         spec.topic.as_ref().and_then(|topic| topic.parent).zip(spec.name.as_partition())
     else {
         return Ok(false);
     };
     let topic = StreamRef { tenant: spec.tenant.clone(), name };
-    let state = restores.states().known_of(&topic).await?;
+    let state = directory.states().known_of(&topic).await?;
     let is_gone = || !state.query(&topic, HasJob(parent));
     if !is_gone() {
         return Ok(false);
     }
-    restores.states().sync(&state.shard()).await?;
+    directory.states().sync(&state.shard()).await?;
     Ok(is_gone())
 }
 
@@ -357,10 +365,10 @@ impl StreamQuery for HasJob {
 }
 
 /// Commits the steps concurrently. A step of a job that has ended meanwhile is a transient failure.
-async fn commit_all(restores: &StreamRestores, steps: Vec<(StreamRef, RestoreOp)>) -> Result<()> {
+async fn commit_all(directory: &Directory, steps: Vec<(StreamRef, RestoreOp)>) -> Result<()> {
     let commits: Vec<_> = steps
         .iter()
-        .map(|(stream, op)| restores.catalog.change(stream, ControlOp::Restore(op.clone())))
+        .map(|(stream, op)| directory.catalog.change(stream, ControlOp::Restore(op.clone())))
         .collect();
     match join_all(commits).await.into_iter().find_map(Result::err) {
         Some(error) if error.code == Code::UnknownStream => Err(Error::new(Code::Unavailable, error.message)),

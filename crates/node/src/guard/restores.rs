@@ -163,7 +163,7 @@ impl Guard {
     ) -> BoxFuture<'a, Result<(StreamEvents, Vec<Offset>)>> {
         Box::pin(async move {
             self.check_read(&[Read, Admin], stream, Some(()))?;
-            let history = &self.node().0.restores.history;
+            let history = self.node().0.restores.history();
             let (mut page, tails) = history.events_with_tails(stream, page, limit).await?;
             page.events
                 .iter_mut()
@@ -187,7 +187,7 @@ impl Guard {
             let names = |name: &StreamName| {
                 name.as_str().starts_with(prefix) && name.as_str() > after && self.may_list(tenant, name)
             };
-            self.node().0.restores.history.deleted(tenant, &names, limit).await
+            self.node().0.restores.history().deleted(tenant, &names, limit).await
         })
     }
 
@@ -209,7 +209,7 @@ impl Guard {
             self.check_tenant(&[Read, Admin], tenant)?;
             self.count_call(tenant)?;
             let names = |name: &_| self.is_on_timeline(tenant, stream, name);
-            let mut timeline = self.node().0.restores.history.timeline(tenant, &names, limit).await?;
+            let mut timeline = self.node().0.restores.history().timeline(tenant, &names, limit).await?;
             timeline
                 .events
                 .iter_mut()

@@ -40,7 +40,7 @@ impl Node {
         stream: &'a StreamRef,
         id: Option<StreamId>,
     ) -> BoxFuture<'a, Result<StreamRestore>> {
-        Box::pin(self.0.restores.status(stream, id))
+        Box::pin(self.0.restores.jobs.status(stream, id))
     }
 
     /// Cancels the running restore of a stream. With `id`, any other restore is left running.
@@ -49,7 +49,7 @@ impl Node {
         stream: &'a StreamRef,
         id: Option<StreamId>,
     ) -> BoxFuture<'a, Result<StreamRestore>> {
-        Box::pin(self.0.restores.cancel(stream, id))
+        Box::pin(self.0.restores.jobs.cancel(stream, id))
     }
 
     /// A tenant's running restores, by name.
@@ -67,11 +67,11 @@ impl Node {
         page: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<StreamEvents>> {
-        Box::pin(self.0.restores.history.events(stream, page, limit))
+        Box::pin(self.0.restores.history().events(stream, page, limit))
     }
 
     /// The deletions within the recovery window that no restore has undone, by name.
     pub fn deleted_streams<'a>(&'a self, tenant: &'a TenantName) -> BoxFuture<'a, Result<StreamEvents>> {
-        Box::pin(self.0.restores.history.deleted(tenant, &|_| true, usize::MAX))
+        Box::pin(self.0.restores.history().deleted(tenant, &|_| true, usize::MAX))
     }
 }

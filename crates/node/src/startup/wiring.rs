@@ -18,7 +18,7 @@ use duramen_shards::local::LocalNode;
 use duramen_shards::pin::LevelPin;
 use duramen_shards::query::meta::HasTenant;
 use duramen_shards::tasks::Tasks;
-use duramen_stream_restore::{Scheduler, StreamRestores};
+use duramen_stream_restore::StreamRestores;
 use duramen_streams::access_control::{Access, TokenStore};
 use duramen_streams::activity::ActivityCounter;
 use duramen_streams::append::Appends;
@@ -212,10 +212,7 @@ pub(super) async fn activate(
             Retention::new(local.clone(), cluster.clone(), catalog.clone(), node.0.reads.clone()).run(age),
         );
         for shard in local.shards.data_replicas() {
-            tasks.spawn_finite(
-                "stream restores",
-                Scheduler::new(node.0.restores.clone(), shard.clone()).run(),
-            );
+            tasks.spawn_finite("stream restores", node.0.restores.scheduler(shard.clone()).run());
         }
     }
     if local.shards.has_placement() || cluster.peers().is_some() {
