@@ -16,6 +16,7 @@ mod references;
 mod replay;
 mod required_segments;
 mod retention;
+mod root_pieces;
 mod search;
 mod slices;
 mod source;
@@ -38,6 +39,8 @@ pub use read_ahead::ReadAhead;
 pub use references::LaterReferences;
 pub use required_segments::{Need, Needs};
 pub use retention::BytesBefore;
+#[doc(hidden)]
+pub use root_pieces::{PieceReader, ReadablePiece};
 pub use slices::{BlockKey, BlockSlice, Scan};
 pub use stream::StreamReader;
 

@@ -79,6 +79,8 @@ pub use history::{
     BlockKey, BlockSlice, BytesBefore, Entries, History, HistoryError, HistoryOptions, LaterReferences,
     LayoutReader, Need, Needs, ReadAhead, Scan, StreamReader,
 };
+#[doc(hidden)]
+pub use history::{PieceReader, ReadablePiece};
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryDigest, EntryRow, Fate, FileSource, LoadedSegment, Location,
     RangeSource, RejectionCode, SegmentError, SegmentFacts, SegmentIdentity, SegmentIndex, SegmentObject,

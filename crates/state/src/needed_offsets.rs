@@ -9,7 +9,6 @@ use crate::{Compaction, Reference, ShardState, Stream};
 
 impl ShardState {
     /// The stored pieces that reads of a stream can reach, each from its first readable offset. The last one includes the future offsets.
-    /// Thinning and expiry both derive what the archive must keep from this.
     ///
     /// The reads begin with the stream's image in `images`. The current image is omitted, because it is a stream of its own.
     #[doc(hidden)]

@@ -1,10 +1,11 @@
 //! Determines which segments a restore position needs. A restore fetches these segments, and expiry keeps them.
 
-use duramen_state::Reference;
-use duramen_types::{HybridTime, Index, Offset, Piece, RetentionPolicy};
+use duramen_state::ShardState;
+use duramen_types::{HybridTime, Index};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::references::running_in;
+use super::root_pieces::{PieceReader, ReadablePiece};
 use super::search::SegmentErrors;
 use super::{History, HistoryError, Result};
 use crate::{Branch, Floor, ShardView, StreamQuery, ViewRow};
@@ -42,28 +43,6 @@ enum Purpose<'a> {
     CompactedView,
     BothViews(&'a Branch),
     AllLaterPositions { with_running_jobs: bool },
-}
-
-/// Batches whose first segment must be searched for.
-struct Wanted {
-    piece: Piece,
-    name: String,
-    has_retention: bool,
-    /// Whether the piece may have expired, because its job can still be cancelled.
-    is_optional: bool,
-}
-
-impl Wanted {
-    fn of(references: &[Reference], is_optional: bool) -> impl Iterator<Item = Self> {
-        references.iter().flat_map(move |reference| {
-            reference.pieces().map(move |piece| Self {
-                piece: *piece,
-                name: format!("{}/{}", reference.tenant, reference.name),
-                has_retention: reference.has_retention,
-                is_optional,
-            })
-        })
-    }
 }
 
 impl Needs {
@@ -131,50 +110,22 @@ impl History {
             return Ok(needs);
         }
         self.advance(view, &mut state, cut).await?;
-        let oldest_images = match purpose {
-            Purpose::BothViews(branch) => &Box::pin(self.oldest_images(branch, view, &state)).await?,
-            _ => state.compaction(),
-        };
-        let mut wanted = Vec::new();
-        // A stream that never had a record is included, because a read from offset 0 starts at the stream's creation.
-        for (id, stream) in state
-            .streams()
-            .filter(|(_, stream)| stream.trimmed < stream.next || stream.trimmed == Offset::ZERO)
-        {
-            wanted.extend(state.readable_pieces(id, stream, oldest_images).into_iter().map(|piece| Wanted {
-                piece,
-                name: format!("{}/{}", stream.tenant, stream.name),
-                has_retention: stream.config.retention != RetentionPolicy::default(),
-                is_optional: false,
-            }));
-        }
-        match purpose {
-            Purpose::BothViews(branch) if !running_in(&state, HybridTime::ZERO).is_empty() => {
-                let kept = Floor::newest_readable(self.store()).await?.and_then(|floor| floor.kept(branch));
-                wanted.extend(Wanted::of(&running_in(&state, kept.unwrap_or_default().time), true));
-            }
-            Purpose::AllLaterPositions { with_running_jobs } => {
-                let later = self.references_from(view, cut).await?;
-                wanted.extend(Wanted::of(&later.finished, false));
-                if with_running_jobs {
-                    wanted.extend(Wanted::of(&later.running, true));
-                }
-            }
-            _ => {}
-        }
+        let mut wanted = Box::pin(self.pieces_for(purpose, view, &state)).await?;
         // All segments from the position on are needed anyway.
-        wanted.retain(|wanted| wanted.piece.stream.get() < cut.get());
+        wanted.retain(|wanted| {
+            wanted.reader != PieceReader::TrimmedStream && wanted.piece.stream.get() < cut.get()
+        });
 
         let errors = &SegmentErrors::default();
         let mut unreadable = None;
         let searches =
-            stream::iter(wanted).map(|Wanted { piece, name, has_retention, is_optional }| async move {
+            stream::iter(wanted).map(|ReadablePiece { piece, reader, name, has_retention }| async move {
                 let found =
                     self.search(view, piece.stream, piece.start, piece.until.unwrap_or(cut), errors).await?;
                 let until = piece.until.unwrap_or(Index::MAX);
                 Ok::<_, HistoryError>((
                     Need { name, has_retention, from: found.position, until, query: piece.stream.into() },
-                    if is_optional { None } else { found.unreadable },
+                    if reader == PieceReader::RunningRestore { None } else { found.unreadable },
                 ))
             });
         let mut searches = searches.buffered(MAX_CONCURRENT_SEARCHES);
@@ -185,5 +136,34 @@ impl History {
         needs.doubt = unreadable.and_then(|row| errors.lock().remove(&row.row.id));
         needs.streams.sort_by_key(|need| need.from);
         Ok(needs)
+    }
+
+    async fn pieces_for(
+        &self,
+        purpose: Purpose<'_>,
+        view: &ShardView,
+        state: &ShardState,
+    ) -> Result<Vec<ReadablePiece>> {
+        match purpose {
+            Purpose::CompactedView => Ok(ReadablePiece::of_streams(state, state.compaction())),
+            Purpose::BothViews(branch) => {
+                let mut pieces = ReadablePiece::of_streams(
+                    state,
+                    &Box::pin(self.oldest_images(branch, view, state)).await?,
+                );
+                if !running_in(state, HybridTime::ZERO).is_empty() {
+                    let kept =
+                        Floor::newest_readable(self.store()).await?.and_then(|floor| floor.kept(branch));
+                    let running = running_in(state, kept.unwrap_or_default().time);
+                    pieces.extend(ReadablePiece::of_restores(&running, PieceReader::RunningRestore));
+                }
+                Ok(pieces)
+            }
+            Purpose::AllLaterPositions { with_running_jobs } => {
+                let mut pieces = self.pieces_of_root(view, state).await?;
+                pieces.retain(|piece| with_running_jobs || piece.reader != PieceReader::RunningRestore);
+                Ok(pieces)
+            }
+        }
     }
 }

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_archive::{Branch, Floor, History, HistoryError, Kept, ShardView, StreamRow};
+use duramen_archive::{
+    Branch, Floor, History, HistoryError, Kept, PieceReader, ReadablePiece, ShardView, StreamRow,
+};
 use duramen_failpoint::Rule;
 use duramen_state::{NeededOffsets, ShardState};
 use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
@@ -47,26 +49,33 @@ impl RootNeeds {
             None => None,
         };
         history.advance(rows, &mut state, cut).await?;
-        let mut needs =
-            Self { replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index), ..Self::of(&state) };
-        if cut > Index::ZERO && Rule::ThinReferences.applies() {
-            let later = history.references_from(rows, cut).await?;
-            needs.offsets = needs.offsets.with(&later.finished);
-            needs.running = needs.running.with(&later.running);
-        }
-        Ok(needs)
+        let needs = if Rule::ThinReferences.applies() {
+            Self::of_pieces(&state, history.pieces_of_root(rows, &state).await?)
+        } else {
+            Self::of(&state)
+        };
+        Ok(Self { replayed: older.map_or(Index::ZERO, |snapshot| snapshot.row.index), ..needs })
     }
 
     /// The needs of one state, without those of later restores.
     pub(super) fn of(state: &ShardState) -> Self {
-        let mut offsets = NeededOffsets::of(state);
+        Self::of_pieces(state, ReadablePiece::of_streams(state, state.compaction()))
+    }
+
+    fn of_pieces(state: &ShardState, pieces: Vec<ReadablePiece>) -> Self {
+        let mut offsets = NeededOffsets::default();
+        let mut running = NeededOffsets::default();
+        for ReadablePiece { piece, reader, .. } in pieces {
+            let needed = if reader == PieceReader::RunningRestore { &mut running } else { &mut offsets };
+            needed.add(piece.stream, piece.start..piece.end);
+        }
         for (id, stream) in state.streams() {
             // Restores and salvage read old token tables.
             if stream.tenant.as_str() == RESERVED_TENANT && stream.name.as_str() == ACCESS_STREAM {
                 offsets.add(id, Offset::ZERO..Offset::MAX);
             }
         }
-        Self { cut: state.end(), offsets, ..Self::default() }
+        Self { cut: state.end(), replayed: Index::ZERO, offsets, running }
     }
 
     pub(super) fn reads(&self, index: Index, place: Option<&(StreamId, Range<Offset>)>) -> bool {
