@@ -123,6 +123,18 @@ impl Cluster {
         }
     }
 
+    /// Starts the nodes that are down.
+    #[doc(hidden)]
+    pub fn start_all(&mut self) {
+        (0..self.machines.len()).for_each(|machine| self.start(machine));
+    }
+
+    /// Writes an event with its time to standard error, which is shown if the seed fails.
+    #[doc(hidden)]
+    pub fn log(&self, event: impl std::fmt::Display) {
+        eprintln!("{:?}: {event}", self.now());
+    }
+
     pub fn end(&mut self, machine: usize, how: End) {
         let seed = self.now.as_nanos() as u64;
         self.invariants.process_ends(machine);

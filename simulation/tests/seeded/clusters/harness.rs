@@ -106,11 +106,10 @@ impl Harness {
     /// Starts all nodes and checks each node's contents against the responses that the clients received.
     pub fn finish(mut self) -> Result<String> {
         let size = self.cluster.machines.len();
-        let start_all = |cluster: &mut Cluster| (0..size).for_each(|machine| cluster.start(machine));
-        self.append_while(start_all)?;
+        self.append_while(Cluster::start_all)?;
         let Self { mut cluster, clients, restorer, kafka, .. } = self;
         cluster.until("it is whole again", RECOVERY_TIMEOUT, |cluster| {
-            start_all(cluster);
+            cluster.start_all();
             Ok(cluster.is_whole() && has_rescued(cluster) && !cluster.wires.is_missing_any())
         })?;
         // The last provisional appends are readable only once they are committed.

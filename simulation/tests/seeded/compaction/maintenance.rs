@@ -79,7 +79,7 @@ impl Maintainer {
             let topic = stream_ref(TOPIC);
             request.ignored_partitioning.push((topic.tenant, topic.name));
             let report = check_erasure(&self.store, &request, &|_| {}).await?;
-            site.log(&report);
+            site.cluster.log(&report);
             let objects: Vec<_> = self.store.list("", None).try_collect().await?;
             for key in objects
                 .into_iter()

@@ -57,13 +57,8 @@ impl Site {
         Ok(site)
     }
 
-    /// Writes to standard error, which is shown if the seed fails.
-    pub fn log(&self, event: impl std::fmt::Display) {
-        eprintln!("{:?}: {event}", self.cluster.now());
-    }
-
     pub fn start_nodes(&mut self) -> Result<()> {
-        (0..NODES).for_each(|at| self.cluster.start(at));
+        self.cluster.start_all();
         self.cluster.until("the cluster is healthy", WAIT_TIMEOUT, |cluster| {
             Ok(cluster.now().as_millis() % 50 == 0 && cluster.is_healthy())
         })

@@ -39,7 +39,7 @@ pub fn play(seed: u64) -> Result<String> {
         site.pause(0..700)?;
         let earlier = site.random.random_range(0..site.past.len());
         let step = site.random.random_range(0..16);
-        site.log(format_args!("step {step}, with the moment {}", site.past[earlier].time));
+        site.cluster.log(format_args!("step {step}, with the moment {}", site.past[earlier].time));
         match step {
             0..2 => fail_node(site)?,
             2..5 => trim(site)?,
@@ -285,12 +285,13 @@ fn wait_for_appends(site: &mut Site, machine: usize) -> Result<()> {
     };
     let targets = Vec::from_iter((0..NODES).map(|at| applied(&site.cluster, at)));
     site.cluster.wait(Duration::from_millis(50))?;
-    site.log(format_args!("the survivor has applied {:?} of {targets:?}", applied(&site.cluster, machine)));
+    site.cluster
+        .log(format_args!("the survivor has applied {:?} of {targets:?}", applied(&site.cluster, machine)));
     site.cluster.until("the survivor has caught up", Duration::from_secs(5), |cluster| {
         let own = applied(cluster, machine);
         Ok(targets.iter().all(|target| own.iter().zip(target).all(|(own, target)| own >= target)))
     })?;
-    site.log("the survivor has caught up");
+    site.cluster.log("the survivor has caught up");
     Ok(())
 }
 

@@ -180,7 +180,7 @@ fn fifty_nodes() -> Result<String> {
     for count in [12, 50] {
         site.members.extend(0..count);
         site.settle()?;
-        site.log(format_args!("{count} nodes are balanced"));
+        site.cluster.log(format_args!("{count} nodes are balanced"));
     }
     let growth = site.cluster.now() - begun;
     let before = shards_by_node(&site.report()?);

@@ -78,11 +78,6 @@ impl Site {
         Ok(site)
     }
 
-    /// Writes to standard error, which is shown if the seed fails.
-    pub fn log(&self, event: impl std::fmt::Display) {
-        eprintln!("{:?}: {event}", self.cluster.now());
-    }
-
     /// Starts the members that are down, with three of them as seeds.
     pub fn start_members(&mut self) {
         if self.members.iter().all(|at| self.cluster.machines[*at].is_up()) {
@@ -199,7 +194,9 @@ impl Site {
         let deadline = self.cluster.now() + WAIT_TIMEOUT;
         loop {
             match self.ask(what, request)? {
-                Err(error) if error.code.is_retryable() && self.cluster.now() < deadline => self.log(error),
+                Err(error) if error.code.is_retryable() && self.cluster.now() < deadline => {
+                    self.cluster.log(error)
+                }
                 result => return result.with_context(|| format!("{what}\n{}", self.describe())),
             }
             self.run(Duration::from_millis(300))?;

@@ -87,7 +87,7 @@ pub fn recreate_and_roll_back(site: &mut Site) -> Result<()> {
         let request = request.clone();
         async move { node.restore_stream(&request).await.map(drop) }.boxed()
     })?;
-    site.log(format_args!("rollback: {started:?}"));
+    site.cluster.log(format_args!("rollback: {started:?}"));
     inject_fault(site)?;
     site.until("the rollback has ended", |site| {
         site.retry("a list", &|node| {
@@ -127,7 +127,7 @@ pub fn commit_after_output(site: &mut Site) -> Result<()> {
             break;
         }
     }
-    site.log(format_args!("output at {written}, commit at {committed:?}"));
+    site.cluster.log(format_args!("output at {written}, commit at {committed:?}"));
     site.cluster.machines[leader].clock.set_right();
     ensure!(committed.is_none_or(|committed| committed >= written), "the commit precedes the output");
     Ok(())

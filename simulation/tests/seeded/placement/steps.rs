@@ -32,7 +32,7 @@ pub fn play(seed: u64) -> Result<String> {
     }
     for _ in 0..STEPS {
         let step = site.random.random_range(0..12);
-        site.log(format_args!("step {step}"));
+        site.cluster.log(format_args!("step {step}"));
         match step {
             0..3 => join(site),
             3..7 => drain_and_return(site)?,
@@ -66,7 +66,7 @@ fn join(site: &mut Site) {
 pub fn try_drain(site: &mut Site) -> Result<Option<(usize, u64)>> {
     let at = site.any_running()?;
     let number = site.number_of(at).context("the node has stopped")?;
-    site.log(format_args!("draining node {number}"));
+    site.cluster.log(format_args!("draining node {number}"));
     match site.change(PlacementChange::Drain(number)) {
         Err(error)
             if error
@@ -116,7 +116,8 @@ pub fn inject_fault(site: &mut Site) -> Result<()> {
         duration += REPLACE_AFTER;
     }
     let fault = site.random.random_range(0..10);
-    site.log(format_args!("fault {fault} of machine {at} (node {:?}) for {duration:?}", site.number_of(at)));
+    site.cluster
+        .log(format_args!("fault {fault} of machine {at} (node {:?}) for {duration:?}", site.number_of(at)));
     let end = site.cluster.now() + duration;
     let machine = &mut site.cluster.machines[at];
     match fault {
@@ -171,7 +172,7 @@ fn lose_majority(site: &mut Site) -> Result<()> {
 
 /// Lost nodes that are only partitioned keep acknowledging and archiving. New nodes replace them in the end.
 pub fn recover(site: &mut Site, numbers: Vec<u64>, is_partition: bool, is_interrupted: bool) -> Result<()> {
-    site.log(format_args!(
+    site.cluster.log(format_args!(
         "losing nodes {numbers:?}, partitioned: {is_partition}, interrupted: {is_interrupted}"
     ));
     let lost = Vec::from_iter(

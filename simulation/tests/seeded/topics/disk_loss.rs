@@ -145,7 +145,7 @@ fn stall_archiving(site: &mut Site) {
 fn stall_partition(site: &Site, index: u32) {
     let stream = partition_of(TOPIC, index);
     let shard = shard_of(&stream.tenant, &stream.name, site.shards);
-    site.log(format_args!("  the archive lags in the shard of partition {index}"));
+    site.cluster.log(format_args!("  the archive lags in the shard of partition {index}"));
     site.cluster.machines.iter().for_each(|machine| machine.store.reject_writes_of(Some(shard)));
 }
 
@@ -172,7 +172,7 @@ fn rebuild(site: &mut Site, archived: RestorePoint, target: Target) -> Result<()
         true => RestoreMethod::Branch,
         false => RestoreMethod::Hydrate(site.random.random_range(0..NODES)),
     };
-    site.log(format_args!("  all disks are lost; restore {target:?} by {method:?}"));
+    site.cluster.log(format_args!("  all disks are lost; restore {target:?} by {method:?}"));
     let plan = site.cluster.restore(&target, method).context("restoring the cluster")?;
     let keeps_archived = matches!(target, Target::LatestPerShard);
     site.ledger
@@ -187,7 +187,7 @@ fn rebuild(site: &mut Site, archived: RestorePoint, target: Target) -> Result<()
     if outlasts_retention || site.random.random_ratio(1, 3) {
         // The consumers then first meet the new history while its shards have no leader.
         site.at_pace(Pace::ProducersOnly, Site::start_nodes)?;
-        site.log("  all nodes restart");
+        site.cluster.log("  all nodes restart");
         (0..NODES).for_each(|at| site.cluster.end(at, End::Killed));
     }
     site.start_nodes()?;
@@ -203,7 +203,7 @@ fn prescribed_rollback(site: &Site, plan: &Plan) -> Result<Option<HybridTime>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let view = runtime.block_on(BranchView::open(&store, &plan.branch))?;
     let warnings = runtime.block_on(duramen_restore_core::topic_disagreements(&view, plan))?;
-    warnings.iter().for_each(|warning| site.log(format_args!("  {}", warning.message)));
+    warnings.iter().for_each(|warning| site.cluster.log(format_args!("  {}", warning.message)));
     let mut about_topic = warnings.iter().filter(|warning| warning.topic.as_str() == TOPIC);
     let time =
         about_topic.find_map(|warning| warning.message.split_once("--replace --as-of ")?.1.split('`').next());

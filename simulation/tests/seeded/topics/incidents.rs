@@ -56,7 +56,7 @@ pub fn play(seed: u64) -> Result<String> {
         // Consecutive seeds start with different incidents, so that a small sample covers them all.
         let number = if names.is_empty() { seed } else { site.random.random() };
         let (name, incident) = incidents[(number % incidents.len() as u64) as usize];
-        site.log(name);
+        site.cluster.log(name);
         names.push(name);
         incident(site).with_context(|| format!("in the last of {names:?}"))?;
         contents = check_whole(site).with_context(|| format!("after {names:?}"))?;

@@ -68,7 +68,7 @@ pub fn announce_partitions(site: &mut Site) -> Result<()> {
 
 /// Creates the topic unless it exists.
 pub fn create(site: &mut Site, topic: &'static str, partitions: u32) -> Result<()> {
-    site.log(format_args!("  create {topic} with {partitions} partitions"));
+    site.cluster.log(format_args!("  create {topic} with {partitions} partitions"));
     site.retry("creating the topic", |node| async move {
         let mut new = NewTopic { partitions: Some(partitions), ..NewTopic::default() };
         new.config.retention.age_seconds = Some(RETENTION.as_secs());
@@ -91,7 +91,7 @@ pub fn recreate(site: &mut Site) -> Result<()> {
 
 pub fn add_partition(site: &mut Site) -> Result<()> {
     let partitions = Some(site.partitions() + 1);
-    site.log("  add a partition");
+    site.cluster.log("  add a partition");
     site.retry("adding a partition", |node| async move {
         let change = TopicChange { partitions, ..TopicChange::default() };
         match kafka::connect(&node).await?.client("").alter_topic(TOPIC, &change).await {
@@ -104,7 +104,7 @@ pub fn add_partition(site: &mut Site) -> Result<()> {
 
 /// Deletes the topic under load, so that some partitions acknowledge records after partition 0 is gone.
 pub fn delete(site: &mut Site, topic: &'static str) -> Result<()> {
-    site.log(format_args!("  delete {topic}"));
+    site.cluster.log(format_args!("  delete {topic}"));
     site.at_pace(Pace::Burst, |site| {
         site.retry("deleting the topic", |node| async move {
             found(node.delete_stream(&stream_ref(topic)).await).map(drop)
@@ -127,7 +127,7 @@ pub fn trim(site: &mut Site) -> Result<()> {
     for (index, partition) in (0..).zip(&contents.0) {
         let Some(first) = partition.records.keys().next() else { continue };
         let to = site.random.random_range(first + 1..=partition.tail);
-        site.log(format_args!("  trim partition {index} to {to}"));
+        site.cluster.log(format_args!("  trim partition {index} to {to}"));
         site.ledger.lock().note_trim(index, &partition.records, to);
         site.retry("trimming", |node| async move {
             Ok(node.trim_stream(&partition_of(TOPIC, index), Offset::new(to)).await?)
@@ -168,7 +168,7 @@ pub fn start_restore_after(
     previous: Option<StreamId>,
 ) -> Result<()> {
     request.rate = request.rate.or(site.random.random_ratio(1, 3).then_some(COPY_RATE));
-    site.log(format_args!("  restore: {} as of {:?}", request.effective_mode(), request.as_of));
+    site.cluster.log(format_args!("  restore: {} as of {:?}", request.effective_mode(), request.as_of));
     if request.mode == Some(RestoreMode::Replace) {
         site.change_member(Member::stop)?;
     }
@@ -213,7 +213,7 @@ pub fn await_restore(site: &mut Site, target: &StreamRef) -> Result<StreamRestor
     if status.state != RestoreState::Finished {
         return repeat_with_partitioner(site, status.id);
     }
-    site.log("  the restore has finished");
+    site.cluster.log("  the restore has finished");
     announce_partitions(site)?;
     Ok(status)
 }

@@ -114,18 +114,13 @@ impl Site {
     /// Starts all nodes, and runs the clients without faults until the cluster is healthy.
     pub fn start_nodes(&mut self) -> Result<()> {
         self.outage = None;
-        (0..NODES).for_each(|at| self.cluster.start(at));
+        self.cluster.start_all();
         let deadline = self.cluster.now() + WAIT_TIMEOUT;
         while !self.cluster.is_healthy() {
             ensure!(self.cluster.now() < deadline, "the cluster is not healthy: {}", self.cluster.describe());
             (0..50).try_for_each(|_| self.turn_without_faults())?;
         }
         Ok(())
-    }
-
-    /// Writes to standard error, which is shown if the seed fails.
-    pub fn log(&self, event: impl std::fmt::Display) {
-        eprintln!("{:?}: {event}", self.cluster.now());
     }
 
     pub fn now(&self) -> Moment {
@@ -169,7 +164,7 @@ impl Site {
             && self.random.random_ratio(1, MILLIS_PER_POWER_CUT)
             && self.cluster.is_healthy()
         {
-            self.log(format_args!("  machine {at} loses its power"));
+            self.cluster.log(format_args!("  machine {at} loses its power"));
             self.cluster.end(at, End::PowerCut);
             let end = self.cluster.now() + Duration::from_millis(self.random.random_range(10..300));
             self.outage = Some((at, end));

@@ -206,7 +206,10 @@ impl History {
             async |node: duramen_node::Node| Ok(node.stream_restores(&stream_ref(OUTPUT).tenant).await?);
         self.site.until("the restore has ended", |site| {
             let running = retry(site, "a list", list)?;
-            running.iter().filter_map(|restore| restore.error.as_ref()).for_each(|error| site.log(error));
+            running
+                .iter()
+                .filter_map(|restore| restore.error.as_ref())
+                .for_each(|error| site.cluster.log(error));
             Ok(running.is_empty())
         })
     }
