@@ -64,7 +64,7 @@ enum ResetTargetJson {
 #[schema(example = json!(example(ResetJson::EXAMPLE)))]
 pub(crate) struct ResetJson {
     to: ResetTargetJson,
-    /// It is required unless `to` is `start` or `end`.
+    /// The time to reset to. It is required unless `to` is `start` or `end`.
     time: Option<PointInTimeJson>,
     /// The default is all of the group's topics.
     topics: Option<Vec<String>>,
