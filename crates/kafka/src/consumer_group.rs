@@ -278,8 +278,10 @@ impl ConsumerGroup {
 
     /// Removes a member. An administrator may name a static member by its instance id alone.
     pub(crate) fn leave(&mut self, id: &str, instance: Option<&str>) -> Result<()> {
-        let by_instance =
-            instance.filter(|_| id.is_empty()).and_then(|instance| id_of_instance(&self.current, instance));
+        let by_instance = match instance {
+            Some(instance) if id.is_empty() => id_of_instance(&self.current, instance),
+            _ => None,
+        };
         let id = by_instance.as_deref().unwrap_or(id);
         identify(&self.current, id, instance)?;
         self.remove_all(&[id.to_owned()]);

@@ -263,8 +263,10 @@ impl<W> Group<W> {
         if self.pending.remove(id).is_some() {
             return Ok(());
         }
-        let by_instance =
-            instance.filter(|_| id.is_empty()).and_then(|instance| id_of_instance(&self.current, instance));
+        let by_instance = match instance {
+            Some(instance) if id.is_empty() => id_of_instance(&self.current, instance),
+            _ => None,
+        };
         let id = by_instance.as_deref().unwrap_or(id);
         identify(&self.current, id, instance)?;
         self.remove(id, ErrorCode::UnknownMemberId);
@@ -399,10 +401,10 @@ impl<W> Group<W> {
         let is_ready = |(id, member): (&String, &GroupMember)| {
             self.waiting.contains_key(id) || (member.instance.is_some() && now >= self.deadline)
         };
-        let Some(first) = self.waiting.keys().next().filter(|_| self.current.members.iter().all(is_ready))
-        else {
+        let Some(first) = self.waiting.keys().next() else { return };
+        if !self.current.members.iter().all(is_ready) {
             return;
-        };
+        }
         if !self.waiting.contains_key(&self.current.leader) {
             self.current.leader.clone_from(first);
         }

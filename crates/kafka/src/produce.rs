@@ -155,7 +155,7 @@ impl Producing {
         let found = lookup.led(partition).await?;
         let ticket = ticket?;
         let rules = self.rules(stream, &found, &batch, ticket.is_some())?;
-        let new_producer = batch.producer().filter(|_| !rules.knows_producer);
+        let new_producer = if rules.knows_producer { None } else { batch.producer() };
         if let Some(producer) = new_producer {
             gate.check(&stream.name, producer)?;
         }

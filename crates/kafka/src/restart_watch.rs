@@ -199,10 +199,10 @@ impl RestartWatch {
         if let Some(partitions) = self.watched.lock().get_mut(sender) {
             let mut checked = connection.0.lock();
             for &(partition, offset) in claims {
-                let Some(owners) = partitions.get_mut(partition).filter(|_| !checked.contains(partition))
-                else {
+                if checked.contains(partition) {
                     continue;
-                };
+                }
+                let Some(owners) = partitions.get_mut(partition) else { continue };
                 has_returned |= owners.are_absent();
                 if owners.is_suspicious(offset) {
                     suspicious.push((partition, offset, owners.clone()));

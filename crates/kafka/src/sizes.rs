@@ -24,8 +24,10 @@ pub fn retained_bytes(found: &Located) -> u64 {
         let state = shard.local_state();
         state.compacted_bytes(*id).zip(state.stream(piece.stream).map(|image| image.appended_bytes))
     };
-    match sizes.filter(|_| piece.stream != *id) {
-        Some((all, image)) => all.saturating_sub(bytes_before(shard, piece.stream, *first..piece.end, image)),
-        None => appended_bytes.saturating_sub(bytes_before(shard, *id, *first..*tail, *appended_bytes)),
+    match sizes {
+        Some((all, image)) if piece.stream != *id => {
+            all.saturating_sub(bytes_before(shard, piece.stream, *first..piece.end, image))
+        }
+        _ => appended_bytes.saturating_sub(bytes_before(shard, *id, *first..*tail, *appended_bytes)),
     }
 }

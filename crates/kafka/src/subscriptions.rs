@@ -200,8 +200,9 @@ pub(super) async fn check_not_rolled_back(directory: &Directory, group: &GroupKe
     let id = &group.id;
     let root =
         directory.local.shards.of_group(id).local_state().transactions().blocked_groups.get(id).cloned();
-    let Some(root) = root.filter(|_| group.as_of.is_none()).map(|name| topic_of(id, &name)) else {
-        return Ok(());
+    let root = match root {
+        Some(name) if group.as_of.is_none() => topic_of(id, &name),
+        _ => return Ok(()),
     };
     let wait = || {
         ErrorCode::CoordinatorLoadInProgress.with(format!("the group is being rolled back with topic {root}"))

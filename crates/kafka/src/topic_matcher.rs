@@ -73,7 +73,8 @@ impl TopicMatcher {
                         .max(found.partitions);
                     Some(SubscribedTopic { id, partitions })
                 }
-                Err(error) => known.filter(|_| error.code.is_transient()),
+                Err(error) if error.code.is_transient() => known,
+                Err(_) => None,
             };
             subscription.topics.extend(found.map(|found| (topic.name, found)));
         }

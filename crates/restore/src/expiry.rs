@@ -44,7 +44,7 @@ pub(crate) fn copy_kept_until(
     branch: &Branch,
     latest: HybridTime,
 ) -> Option<HybridTime> {
-    floor.filter(|_| branch.lapses()).map(|floor| latest.max(branch.created).after(floor.window()))
+    if branch.lapses() { Some(latest.max(branch.created).after(floor?.window())) } else { None }
 }
 
 pub(crate) fn note_on_copy(floor: Option<&Floor>, branch: &Branch) -> Option<String> {

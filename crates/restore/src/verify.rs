@@ -153,7 +153,10 @@ impl VerifyContext {
         let mut found = self.keys_found();
         found.extend(self.floor.iter().flat_map(|floor| floor.lost.iter().cloned()));
         for (name, verdict) in self.newest.missing() {
-            let Some(key) = ObjectKey::parse(&name).filter(|_| !found.contains(&name)) else { continue };
+            if found.contains(&name) {
+                continue;
+            }
+            let Some(key) = ObjectKey::parse(&name) else { continue };
             // An operator may delete a corrupt horizon.
             if self.may_be_swept(&key) || matches!(key, ObjectKey::Floor { .. }) {
                 continue;
@@ -227,7 +230,7 @@ impl VerifyContext {
 /// That is corruption if the verification completes, because a newer archive also has newer manifests, and those abort it.
 fn is_newer_document(error: &duramen_archive::Error) -> bool {
     use ObjectKey as Key;
-    let key = error.object().filter(|_| error.is_newer()).and_then(Key::parse);
+    let key = if error.is_newer() { error.object().and_then(Key::parse) } else { None };
     matches!(
         key,
         Some(

@@ -108,7 +108,7 @@ pub(crate) async fn open_read(
     previous: Option<ReadOrigin>,
     view: ViewRequest,
 ) -> Result<ReadSession> {
-    let previous = previous.filter(|_| matches!(read.from, ReadFrom::Offset(_)));
+    let previous = if matches!(read.from, ReadFrom::Offset(_)) { previous } else { None };
     let check = if read.as_of.is_some() { ReadSession::check_past_origin } else { ReadSession::check_origin };
     let session = guard.read_view(read, view).await?;
     previous.map(|previous| check(&session, previous)).transpose()?;

@@ -138,7 +138,10 @@ impl ShardMap {
     /// This node's replica, unless it is dormant, arriving or leaving.
     pub fn serving(&self, id: ShardId) -> Option<&Arc<Shard>> {
         let shard = self.get(id)?;
-        let Some(map) = self.placement().filter(|_| id != ShardId::META) else { return Some(shard) };
+        if id == ShardId::META {
+            return Some(shard);
+        }
+        let Some(map) = self.placement() else { return Some(shard) };
         // Only the map tells a replica that it was removed while its node was down.
         (shard.is_leader() || (map.shards.get(&id)?.names(self.node) && shard.is_voter())).then_some(shard)
     }
@@ -148,8 +151,10 @@ impl ShardMap {
     }
 
     pub fn route(&self, id: ShardId) -> ShardRef {
-        let local = self.serving(id).filter(|_| id == ShardId::META || !self.routes_all);
-        local.map_or(ShardRef::Remote(id), ShardRef::from)
+        if self.routes_all && id != ShardId::META {
+            return ShardRef::Remote(id);
+        }
+        self.serving(id).map_or(ShardRef::Remote(id), ShardRef::from)
     }
 
     pub fn route_stream(&self, stream: &StreamRef) -> ShardRef {

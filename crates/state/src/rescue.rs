@@ -48,8 +48,9 @@ impl ShardState {
             undeleted_by(self, &job.spec) == Some(last) && job.spec.name.rescued().is_some()
         });
         let current = undelete.map_or(last, |(copy, _)| *copy);
-        let Some(found) = self.rescue_source(current).filter(|_| self.precedes(origin_stream, origin)) else {
-            return all(BatchOutcome::Rejected(Rejection::UnknownStream(origin_stream)));
+        let found = match self.rescue_source(current) {
+            Some(found) if self.precedes(origin_stream, origin) => found,
+            _ => return all(BatchOutcome::Rejected(Rejection::UnknownStream(origin_stream))),
         };
         let key = (origin_stream, origin.term, origin.index);
         if self.term_at(origin.index) == Some(origin.term) || self.rescued.contains(&key) {
@@ -134,10 +135,10 @@ impl ShardState {
     }
 
     fn raise_retention(&mut self, time: HybridTime, id: StreamId, retention: RetentionPolicy) {
-        let Some(stream) = self.streams.get_mut(&id).filter(|_| self.level >= FeatureLevel::TOPIC_RECOVERY)
-        else {
+        if self.level < FeatureLevel::TOPIC_RECOVERY {
             return;
-        };
+        }
+        let Some(stream) = self.streams.get_mut(&id) else { return };
         let raised = stream.config.retention.looser(retention);
         if raised != stream.config.retention {
             stream.config.retention = raised;

@@ -55,18 +55,19 @@ impl Restore {
         let live = spec.live.and_then(|id| state.streams.get_key_value(&id));
         let parent = spec.topic.as_ref().filter(|topic| topic.parent.is_none() && topic.decided.is_none());
         let is_unchecked = spec.mode == RestoreMode::Untrim && state.level < FeatureLevel::TOPIC_RECOVERY;
-        live.zip(parent).filter(|_| is_unchecked).is_some_and(|((id, live), restore)| {
-            // An untrim may bring back an earlier policy that doesn't trim.
-            let kept = |config: &TopicConfig| {
-                let mut config = config.clone();
-                if !restore.topic.config.allows_deletion() {
-                    config.settings.remove(CLEANUP_POLICY);
-                }
-                config
-            };
-            let current = state.kafka.topics.of(*id, live);
-            !keeps_config(spec, live) || kept(&current.config) != kept(&restore.topic.config)
-        })
+        is_unchecked
+            && live.zip(parent).is_some_and(|((id, live), restore)| {
+                // An untrim may bring back an earlier policy that doesn't trim.
+                let kept = |config: &TopicConfig| {
+                    let mut config = config.clone();
+                    if !restore.topic.config.allows_deletion() {
+                        config.settings.remove(CLEANUP_POLICY);
+                    }
+                    config
+                };
+                let current = state.kafka.topics.of(*id, live);
+                !keeps_config(spec, live) || kept(&current.config) != kept(&restore.topic.config)
+            })
     }
 }
 

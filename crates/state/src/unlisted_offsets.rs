@@ -23,7 +23,10 @@ pub fn find_unlisted_offsets(
     let mut unlisted = BTreeMap::<_, Vec<_>>::new();
     for (_, stream) in states.iter().flat_map(|state| state.streams()) {
         let (topic, index) = stream.name.as_partition().unwrap_or_else(|| (stream.name.clone(), 0));
-        for (name, cursor) in stream.cursors.iter().filter(|_| !topic.is_system()) {
+        if topic.is_system() {
+            continue;
+        }
+        for (name, cursor) in &stream.cursors {
             let id = GroupId { tenant: stream.tenant.clone(), name: name.clone() };
             if let Some((shard, topics)) = groups.get(&id)
                 && !topics.contains(&topic)

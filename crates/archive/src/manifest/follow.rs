@@ -292,7 +292,10 @@ impl ManifestLog {
                 // The listing may be stale.
                 self.apply_present(state).await?;
             }
-            let Some(manifest) = manifest.filter(|_| number >= state.next) else { continue };
+            if number < state.next {
+                continue;
+            }
+            let Some(manifest) = manifest else { continue };
             if number == state.next {
                 self.apply(state, &manifest)?;
             } else if manifest.number < state.next {

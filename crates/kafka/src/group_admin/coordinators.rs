@@ -194,10 +194,10 @@ async fn describe(group: &OpenGroup<'_>) -> KafkaResult<Option<LiveGroup>> {
         && membership.protocol_type == "consumer";
     let member = |(id, member): (String, GroupMember)| {
         let mut assignment = BTreeMap::<_, Vec<_>>::new();
-        for (topic, index) in
-            BTreeSet::from_iter(assigned_partitions(&member).into_iter().filter(|_| has_assignments))
-        {
-            assignment.entry(topic.into()).or_default().push(index);
+        if has_assignments {
+            for (topic, index) in BTreeSet::from_iter(assigned_partitions(&member)) {
+                assignment.entry(topic.into()).or_default().push(index);
+            }
         }
         let host = member.host.trim_start_matches('/').to_owned();
         MemberInfo { id, instance_id: member.instance, client_id: member.client_id, host, assignment }

@@ -229,10 +229,12 @@ impl Writer {
             shards: shards.iter().map(|shard| shard.get().into()).collect(),
             ..IssueTicket::default()
         };
-        for target in targets.into_iter().filter(|_| self.protocol == Protocol::Version1) {
-            match target {
-                Participant::Topic(name) => call.partitions.push(name.into()),
-                Participant::Group(name) => call.groups.push(name.into()),
+        if self.protocol == Protocol::Version1 {
+            for target in targets {
+                match target {
+                    Participant::Topic(name) => call.partitions.push(name.into()),
+                    Participant::Group(name) => call.groups.push(name.into()),
+                }
             }
         }
         let coordinator = self.id.shard(directory.local.description.shards);

@@ -180,9 +180,10 @@ impl<'a> Resolver<'a> {
     fn report(&self, inquiries: &[Inquiry<'a>]) {
         let mut ages = TransactionAges::new();
         for question in inquiries.iter().flat_map(|inquiry| &inquiry.questions) {
-            let Some(tenant) = question.tenant.clone().filter(|_| question.age >= MIN_REPORTED_AGE) else {
+            if question.age < MIN_REPORTED_AGE {
                 continue;
-            };
+            }
+            let Some(tenant) = question.tenant.clone() else { continue };
             let known = question.outcome.as_ref().and_then(|outcome| outcome.id.clone());
             let name = known.unwrap_or_else(|| question.key.producer.to_string());
             let is_overdue = question.timeout().is_none_or(|limit| question.age > limit);

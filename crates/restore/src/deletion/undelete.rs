@@ -81,7 +81,10 @@ async fn check(view: &BranchView, marker: &DeletionMarker) -> Result<()> {
     let kept = position(view, &floor).await?;
     for shard in view.shard_ids() {
         let noted = noted_segments(view, shard, kept.end(shard)).await?;
-        for (writer, rows) in noted.iter().filter(|_| may_be_due) {
+        if !may_be_due {
+            continue;
+        }
+        for (writer, rows) in &noted {
             // A later run may have restarted a segment's week, but a stalled run still acts on the note that it has read.
             let mut next = Some(Expired::of(store, writer, shard).await?);
             while let Some(note) = next.filter(|note| note.number >= marker.note_number(writer, shard)) {

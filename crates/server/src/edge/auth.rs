@@ -65,7 +65,7 @@ async fn enter(
     let id = request.headers().get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok());
     let request_id =
         id.filter(|id| id.len() <= MAX_REQUEST_ID_BYTES).map_or_else(|| edge.request_id(), str::to_owned);
-    let echoed = HeaderValue::from_str(&request_id).ok().filter(|_| protocol == Protocol::Http);
+    let echoed = if protocol == Protocol::Http { HeaderValue::from_str(&request_id).ok() } else { None };
     // Remove the headers, so that no later layer can log the token.
     let standard = request.headers_mut().remove(header::AUTHORIZATION);
     let console = request.headers_mut().remove(CONSOLE_AUTHORIZATION_HEADER);

@@ -27,6 +27,9 @@ pub(super) fn page<T>(
     let mut rest = items.split_off(items.partition_point(|item| name(item) <= token));
     let more = rest.len() > size(requested);
     rest.truncate(size(requested));
-    let next = rest.last().filter(|_| more).map(|item| name(item).to_owned()).unwrap_or_default();
+    let next = match rest.last() {
+        Some(last) if more => name(last).to_owned(),
+        _ => String::new(),
+    };
     Ok((rest, next))
 }

@@ -47,7 +47,7 @@ pub(super) fn messages(
         yield start;
         loop {
             let at = session.position();
-            let probe = session.throttle_probe().filter(|_| wants_notices);
+            let probe = if wants_notices { session.throttle_probe() } else { None };
             let is_throttled = || probe.as_ref().is_some_and(|probe| probe());
             let found = {
                 // Keep one future across heartbeats, so that its timeouts count from its start.

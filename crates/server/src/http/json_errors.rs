@@ -40,7 +40,10 @@ pub(super) fn explain<T: DeserializeOwned + Example>(text: &[u8], line: Option<u
         },
     };
     let what = sentence(&place, &error, line);
-    let before = line.filter(|_| error.is_data()).map(|line| format!("line {line}: ")).unwrap_or_default();
+    let before = match line {
+        Some(line) if error.is_data() => format!("line {line}: "),
+        _ => String::new(),
+    };
     format!("{before}{what}. Example: {}", T::EXAMPLE)
 }
 

@@ -153,7 +153,7 @@ pub(super) async fn read_records(
     if query.follow && query.decode {
         return Err(HttpError::invalid("follow can't be combined with decode"));
     }
-    let last_event = headers.get("last-event-id").filter(|_| query.follow);
+    let last_event = if query.follow { headers.get("last-event-id") } else { None };
     let from = match last_event {
         Some(id) => ReadFrom::Offset(parse_last_event(id.as_bytes())?),
         None => parse_from(query.from.as_deref().unwrap_or("earliest"), edge.wall_time())?,

@@ -146,7 +146,11 @@ async fn fetch_group(
         let partitions = partitions.into_iter().map(|(index, result)| match result {
             Ok(Some(found)) => absent(index, 0)
                 .with_committed_offset(signed(found.committed.offset))
-                .with_committed_leader_epoch(found.leader_epoch.filter(|_| cx.version >= 5).unwrap_or(-1))
+                .with_committed_leader_epoch(if cx.version >= 5 {
+                    found.leader_epoch.unwrap_or(-1)
+                } else {
+                    -1
+                })
                 .with_metadata(Some(found.committed.metadata.into())),
             Err(error) if error.code == ErrorCode::UnstableOffsetCommit => {
                 absent(index, cx.error(&error)).with_committed_offset(ASK_AGAIN)

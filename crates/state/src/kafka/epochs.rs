@@ -142,7 +142,7 @@ impl Epochs {
 
     /// The epoch with which the history has begun in this shard, unless that is still due.
     pub fn first_of(&self, history: HistoryId) -> Option<i32> {
-        self.latest.filter(|_| !self.is_due(history)).map(|(_, epoch)| epoch)
+        if self.is_due(history) { None } else { self.latest.map(|(_, epoch)| epoch) }
     }
 
     pub(super) fn begin(

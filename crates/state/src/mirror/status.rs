@@ -72,7 +72,7 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::Raise(topic, ..) if status.promoted.contains(topic) => {}
         StatusStep::Raise(topic, kind, change) => {
             check_limit(status.pending.len(), "pending changes", MAX_MIRROR_ITEMS)?;
-            let replaced = status.freeze_of(topic).filter(|_| kind.freezes()).unwrap_or(*kind);
+            let replaced = if kind.freezes() { status.freeze_of(topic).unwrap_or(*kind) } else { *kind };
             let mut change = PendingChange {
                 since: time,
                 sync_point: status.sync_point_unless_skipped(topic),

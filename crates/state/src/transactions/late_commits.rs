@@ -48,8 +48,10 @@ impl LateCommits {
     /// Makes the records of its source's late commits visible in an undelete, and gives it their cursors.
     pub(crate) fn add_to(&self, job: &mut Restore, aborted: &mut Option<Arc<Aborted>>) {
         let source = job.spec.source;
-        let is_undelete = job.spec.undoes_deletion();
-        let Some(topic) = job.spec.topic.as_mut().filter(|_| is_undelete) else { return };
+        if !job.spec.undoes_deletion() {
+            return;
+        }
+        let Some(topic) = job.spec.topic.as_mut() else { return };
         let mut cursors = Vec::new();
         for LateCommit { producer, writes, .. } in self.commits.iter().filter(|late| late.stream == source) {
             if let Some((offsets, aborted)) = writes.offsets.as_ref().zip(aborted.as_mut()) {

@@ -63,12 +63,14 @@ impl Settlement {
                 open.coordinator
             );
             let committed = self.commits.get(&(key, state.shard)).copied();
-            for (&id, writes) in open.writes.iter().filter(|_| committed.is_none()) {
-                let Some(first) = state.stream(id).map(|stream| writes.first().min(stream.next)) else {
-                    continue;
-                };
-                let lowest = state.transactions.first_undecided.entry(id).or_insert(first);
-                *lowest = first.min(*lowest);
+            if committed.is_none() {
+                for (&id, writes) in &open.writes {
+                    let Some(first) = state.stream(id).map(|stream| writes.first().min(stream.next)) else {
+                        continue;
+                    };
+                    let lowest = state.transactions.first_undecided.entry(id).or_insert(first);
+                    *lowest = first.min(*lowest);
+                }
             }
             mark(state, &Marker { key, coordinator: open.coordinator, committed }, state.time);
         }

@@ -144,8 +144,10 @@ struct State {
 impl State {
     /// Returns whether it must be swept again.
     fn sweep(&mut self, is_contended: bool) -> bool {
-        let idle =
-            self.idle_since.filter(|_| self.requests == 0).map_or(Duration::ZERO, |since| since.elapsed());
+        let idle = match self.idle_since {
+            Some(since) if self.requests == 0 => since.elapsed(),
+            _ => Duration::ZERO,
+        };
         self.plan.take_if(|_| idle >= IDLE_TIMEOUT);
         match &mut self.plan {
             Some(plan) if is_contended && idle >= CONTENDED_IDLE_TIMEOUT => plan.release(),

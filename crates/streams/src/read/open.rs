@@ -181,9 +181,11 @@ impl Reads {
 
     /// Turns the compacted view of a stream into the uncompacted one.
     pub(crate) async fn uncompacted(&self, shard: ShardId, compacted: &Layout) -> Result<Layout> {
-        let oldest = match self.local.archive.as_ref().filter(|_| compacted.first_image().is_some()) {
-            Some(archive) => archive.cold.layout_at_horizon(shard, compacted).await?,
-            None => Layout::default(),
+        let oldest = match &self.local.archive {
+            Some(archive) if compacted.first_image().is_some() => {
+                archive.cold.layout_at_horizon(shard, compacted).await?
+            }
+            _ => Layout::default(),
         };
         Ok(compacted.with_image_of(&oldest))
     }

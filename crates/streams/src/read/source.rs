@@ -377,7 +377,10 @@ impl BatchSource {
         }
         self.bytes_since_permit = 0;
         let before = self.permit.take();
-        let Some(call) = Call::current().filter(|_| self.is_for_client) else { return };
+        if !self.is_for_client {
+            return;
+        }
+        let Some(call) = Call::current() else { return };
         let mut permit = permits.claim(&call);
         drop(before);
         if !permit.is_granted() {

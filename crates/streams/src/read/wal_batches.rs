@@ -141,7 +141,7 @@ impl WalRead {
     }
 
     fn next_entry(&self) -> Option<Index> {
-        self.shares.front().map(|share| share.index).filter(|_| self.room() > 0)
+        if self.room() > 0 { self.shares.front().map(|share| share.index) } else { None }
     }
 
     /// The next entry, which is `first`, and the adjacent ones that are `accepted`.

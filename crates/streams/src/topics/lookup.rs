@@ -61,7 +61,7 @@ impl Partition {
 /// The partitions of a request, each with its arguments, or with the reason why it was rejected.
 pub type Items<T> = Vec<KafkaResult<(Partition, T)>>;
 
-/// The access of the Kafka components to the shards.
+/// Finds topics and their partitions in the shards. Kafka requests, compaction and stream restores use it.
 #[derive(Debug)]
 pub struct Directory {
     pub local: Arc<LocalNode>,
@@ -487,7 +487,8 @@ impl<'a> Lookup<'a> {
 
     /// The job that is restoring a topic of the present.
     pub fn running_restore(&self, topic: &StreamRef) -> KafkaResult<Option<Restore>> {
-        Ok(self.query(topic, RunningRestore)?.filter(|_| self.view.is_live()).map(|running| running.job))
+        let running = self.query(topic, RunningRestore)?;
+        Ok(if self.view.is_live() { running.map(|running| running.job) } else { None })
     }
 
     /// Finds a partition that this node leads. It needs a read barrier only if the partition seems to be missing.

@@ -147,9 +147,9 @@ impl<'a> Sweep<'a> {
             }
         }
         // Older bases and manifests lead readers to the inputs of a corrupt replacement.
-        match bases.old.base().filter(|_| is_whole && !keeps_metadata) {
-            Some(base) => self.manifests(&bases.old, base).await,
-            None => Ok(()),
+        match bases.old.base() {
+            Some(base) if is_whole && !keeps_metadata => self.manifests(&bases.old, base).await,
+            _ => Ok(()),
         }
     }
 
