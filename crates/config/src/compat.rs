@@ -19,7 +19,7 @@ impl<P: Deref<Target: CertificateOwner>> CertificateOwner for P {
 }
 
 impl Certificate {
-    /// Makes the node watch this certificate, like `Node::watch_certificate`.
+    /// The same as `Node::watch_certificate`.
     #[doc(hidden)]
     pub fn watch(self: Arc<Self>, node: &impl CertificateOwner) {
         node.watch_certificate(self);

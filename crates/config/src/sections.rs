@@ -35,7 +35,7 @@ section! {
 
 /// The number of data shards in a new cluster if `cluster.shards` is not set.
 pub const DEFAULT_SHARDS: u16 = 8;
-/// The default number of data shards if the cluster has a replication factor. It is enough for 50 nodes.
+/// The same with a replication factor. It is enough for 50 nodes.
 const DEFAULT_PLACED_SHARDS: u16 = 48;
 
 impl Cluster {

@@ -287,7 +287,7 @@ impl CertificateFiles {
         Ok(identity)
     }
 
-    /// Builds the verifier of client certificates. It admits clients without one, because only their request shows whether they need it.
+    /// It admits clients without a certificate, because only their request shows whether they need one.
     fn client_verifier(
         &self,
         bytes: &[u8],

@@ -58,7 +58,7 @@ fn explain(error: &rustls::Error) -> String {
 
 pub struct ClientCertificate<'a> {
     port: &'a Certificate,
-    /// The client's certificate and its intermediates. The list is never empty.
+    /// It is not empty.
     chain: Vec<CertificateDer<'static>>,
     names: Arc<[ClientName]>,
     /// The configuration of the last verification, and the periods that were valid then.
