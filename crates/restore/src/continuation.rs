@@ -12,7 +12,7 @@ use duramen_archive::{BranchView, Store};
 use duramen_types::{BranchName, HybridTime};
 use serde::Serialize;
 
-use crate::{Result, Target, content};
+use crate::{Error, Result, Target, content};
 use rule::CommonPrefix;
 
 /// The branch that a command resolves to if none is named.
@@ -92,35 +92,50 @@ pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
 impl Meant {
     /// Returns whether the clients may have moved from `branch` to another candidate by `target`, so that `branch` lacks their records.
     ///
-    /// A restored cluster is meant to replace `branch`, so it counts if it has written last. A branch that the user has named may be a test
-    /// beside `branch`, so it counts only if `branch` has had no record since it began to write. An unreadable candidate always counts.
-    /// A restore point or a position identifies its history by itself.
+    /// A restored cluster is meant to replace `branch`, so it counts from its first record on, whatever the old nodes still write. A branch
+    /// that the user has named may be a test beside `branch`, so it counts only if `branch` has had no write since that record. An
+    /// unreadable candidate always counts.
     #[doc(hidden)]
     pub async fn may_be_superseded(&self, store: &Store, target: &Target) -> Result<bool> {
-        let until = match target {
-            Target::Name(_) | Target::Position(_) => return Ok(false),
-            Target::Time(time) => *time,
-            Target::Latest | Target::LatestPerShard => HybridTime::MAX,
-        };
+        // A position identifies its history by itself.
+        if matches!(target, Target::Position(_)) {
+            return Ok(false);
+        }
         let own = self.open.iter().find(|candidate| candidate.branch == self.branch);
         let last_record = own.and_then(|own| own.last_record);
         for other in self.open.iter().filter(|candidate| candidate.branch != self.branch) {
             if other.problem.is_some() {
                 return Ok(true);
             }
-            let view = BranchView::open(store, &other.branch).await?;
-            let first_record = match read::first_entry(&view).await {
+            let first_record = match first_record_until(store, &other.branch, target).await {
                 Err(error) if !error.is_retryable() => return Ok(true),
                 read => read?,
             };
-            let is_restored = name::has_timestamp(&other.branch);
-            let compared_record = if is_restored { other.last_record } else { first_record };
-            if compared_record > last_record && first_record <= Some(until) {
+            if first_record.is_some() && (name::has_timestamp(&other.branch) || first_record > last_record) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
+}
+
+/// The time of the branch's first user write, if a restore of that branch to `target` would include it.
+async fn first_record_until(
+    store: &Store,
+    branch: &BranchName,
+    target: &Target,
+) -> Result<Option<HybridTime>> {
+    let view = BranchView::open(store, branch).await?;
+    let until = match target {
+        Target::Time(time) => *time,
+        // Each branch can have its own restore point of that name.
+        Target::Name(name) => match crate::plan::restore_point(&view, name).await {
+            Err(Error::UnknownRestorePoint { .. }) => return Ok(None),
+            time => time?,
+        },
+        Target::Latest | Target::LatestPerShard | Target::Position(_) => HybridTime::MAX,
+    };
+    Ok(read::first_entry(&view).await?.filter(|first| *first <= until))
 }
 
 /// The time of the branch's last user write. Non-retryable errors are ignored, because the command itself reports corruption.

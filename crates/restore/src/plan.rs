@@ -276,7 +276,7 @@ fn check_position(view: &BranchView, position: &Position) -> Result<()> {
 }
 
 /// Looks up the time of a restore point in the latest archived state of the meta shard.
-async fn restore_point(view: &BranchView, name: &RestorePointName) -> Result<HybridTime> {
+pub(crate) async fn restore_point(view: &BranchView, name: &RestorePointName) -> Result<HybridTime> {
     let meta = view.shard(ShardId::META).await?;
     let state = history(view).state_at(&meta, meta.tip().end).await?;
     state.restore_point(name).ok_or_else(|| {

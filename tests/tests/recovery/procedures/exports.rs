@@ -40,29 +40,29 @@ fn export_fails_if_it_may_lack_records() -> Result<()> {
 }
 
 #[test]
-fn export_fails_if_a_restored_node_has_written_after_the_old_one() -> Result<()> {
+fn export_fails_once_a_restored_node_has_written() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
     let export = commands(PAGE, "Export from the archive")?;
     machine.append()?;
-    machine.run("duramen-restore hydrate --latest --to restored")?;
+    machine.run("duramenctl restore-point create shared; duramenctl archive flush; duramen-restore hydrate --latest --to restored")?;
     let settings = NodeSettings::in_directory(&machine.path("restored"));
     let restored = settings.archive_in_directory(&machine.path("archive")).start()?;
-    let append_to_restored = || {
-        Tool::ctl(&restored)?.line("append orders --ack archived").input("new\n").succeed()?;
-        Tool::ctl(&restored)?.line("archive flush").succeed()
-    };
-    append_to_restored()?;
-    // A producer still uses the old node.
+    Tool::ctl(&restored)?.line("append orders --ack archived").input("new\n").succeed()?;
+    Tool::ctl(&restored)?.line("restore-point create nightly").succeed()?;
+    Tool::ctl(&restored)?.line("archive flush").succeed()?;
+    let moved = now();
+    // The old node still runs, and writes last.
+    machine.run("duramenctl restore-point create nightly; duramenctl restore-point create only-old")?;
     machine.append()?;
-    append_to_restored()?;
     let output = machine.fail(&export, "export", 2)?;
     ensure!(output.contains("--branch main-"), "{output}");
 
-    // The restore was only a test.
-    drop(restored);
-    machine.append()?;
-    let output = machine.run(&export)?;
-    ensure!(output.contains("30 all.jsonl") && output.contains("warning: the branch is"), "{output}");
+    for target in ["--target-name nightly", &format!("--target-time {moved}")] {
+        machine.fail(&format!("duramen-restore export orders {target} --json"), "export", 2)?;
+    }
+    for name in ["shared", "only-old"] {
+        ensure!(machine.count(&format!("duramen-restore export orders --target-name {name}"))? == 10);
+    }
     Ok(())
 }
 
