@@ -138,8 +138,9 @@ impl StreamQuery for EndedPositions {
     fn evaluate(&self, state: &ShardState, stream: &StreamRef) -> Self::Response {
         let journal = state.journal();
         if let Some((id, current)) = state.find(&stream.tenant, &stream.name) {
-            // Without the events, a younger stream may have replaced the one that the members know.
-            let may_be_new = journal.evicted() >= Some(self.since) && current.created >= self.since;
+            // Without the events, a younger stream may have replaced the one that the members know. An untrim or a revert doesn't count.
+            let began = state.lineage().start_of_offsets(id).unwrap_or(current.created);
+            let may_be_new = journal.evicted() >= Some(self.since) && began >= self.since;
             if may_be_new || state.lineage().last_reuse_of_offsets(id) >= Some(self.since) {
                 return true;
             }

@@ -50,6 +50,8 @@ pub struct Swap {
     is_instant: bool,
     /// The log time that the first piece got, if that is after `as_of`.
     new_log_time: Option<HybridTime>,
+    /// When `live` was created, unless a restore had produced it. Only swaps from feature level 4 on know that.
+    pub(crate) live_creation: Option<HybridTime>,
 }
 
 impl Swap {
@@ -71,6 +73,7 @@ impl Swap {
             restores_cursors: spec.extension.restores_cursors,
             is_instant: spec.extension.is_instant,
             new_log_time: first_piece.and_then(|piece| piece.time).filter(|time| *time > spec.as_of),
+            live_creation: None,
         }
     }
 
@@ -193,6 +196,28 @@ impl Lineage<'_> {
         Some(self.swap(self.with_same_offsets(stream).last()?)?.finished)
     }
 
+    /// When the creation or the restore that gave the stream's offsets their meaning happened, if that is known.
+    pub fn start_of_offsets(self, stream: StreamId) -> Option<HybridTime> {
+        let mut creation = self.0.stream(stream).map(|stream| stream.created);
+        let mut start = None;
+        for stream in self.with_same_offsets(stream) {
+            start = match self.origin(stream) {
+                Origin::Created => creation,
+                Origin::Restored(swap) => {
+                    creation = swap.live_creation;
+                    Some(swap.finished)
+                }
+                Origin::Unknown(_) => None,
+            };
+        }
+        start
+    }
+
+    /// When the stream and its predecessors took the name, newest first, as far as their swaps tell.
+    pub(crate) fn beginnings(self, stream: StreamId) -> impl Iterator<Item = HybridTime> {
+        self.swaps_under_name(stream).flat_map(|swap| [Some(swap.finished), swap.live_creation]).flatten()
+    }
+
     /// The lowest offset that restores have brought back since the stream's offsets got their meaning. It is zero if they got it from a
     /// creation, and `None` if nothing is known about the stream's origin.
     pub fn first_restored(self, stream: StreamId) -> Option<Offset> {
@@ -206,8 +231,7 @@ impl Lineage<'_> {
 
     /// The last position of `replaced` that stayed valid, if an untrim or a revert has replaced it on the way to `current`.
     pub fn kept_end(self, replaced: StreamId, current: StreamId) -> Option<Offset> {
-        let mut swaps = successors(self.swap(current), |swap| self.swap(swap.live.or(swap.source)?));
-        let swap = swaps.find(|swap| swap.live == Some(replaced))?;
+        let swap = self.swaps_under_name(current).find(|swap| swap.live == Some(replaced))?;
         swap.keeps_positions().then_some(swap.decided_end)
     }
 
@@ -295,6 +319,11 @@ impl Lineage<'_> {
     /// The stream, and the earlier ones from which untrims and reverts have led to it, newest first.
     fn with_same_offsets(self, stream: StreamId) -> impl Iterator<Item = StreamId> {
         successors(Some(stream), move |stream| self.swap(*stream).filter(Swap::keeps_positions)?.live)
+    }
+
+    /// The restores that have produced the stream and the earlier ones of its name, newest first.
+    fn swaps_under_name(self, stream: StreamId) -> impl Iterator<Item = Swap> {
+        successors(self.swap(stream), move |swap| self.swap(swap.live.or(swap.source)?))
     }
 
     /// The restores that have led from `previous` to `current`, newest first.

@@ -356,6 +356,9 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
         }
         state.restores.note_replaced(deleted, copy);
     }
+    let created_live =
+        job.spec.live.filter(|live| stores_lineage && state.lineage().origin(*live) == Origin::Created);
+    let live_creation = created_live.and_then(|live| Some(state.stream(live)?.created));
     if let Some((id, live)) = job.spec.live.and_then(|id| state.streams.remove_entry(&id)) {
         state.restores.note_replaced(id, copy);
         state.references.forget(id);
@@ -402,7 +405,9 @@ fn finish(state: &mut ShardState, copy: StreamId, time: HybridTime) -> Result<()
     }
     job.spec.bytes = stream.appended_bytes;
     if stores_lineage {
-        state.origins.insert(copy, Origin::Restored(Swap::new(&job, time, stream.next)));
+        let mut swap = Swap::new(&job, time, stream.next);
+        swap.live_creation = live_creation;
+        state.origins.insert(copy, Origin::Restored(swap));
     }
     let evicted = state.journal.record(state.level, time, copy, &stream, Change::Restored(Box::new(job)));
     state.note_evicted(evicted);

@@ -316,26 +316,29 @@ impl ShardState {
         downtime
     }
 
-    /// Whether a restart has begun the leader epoch in this history, or the journal shows that a creation or a restore under the stream's
+    /// Whether a restart has begun the leader epoch in this history, or a known creation or restore under the stream's
     /// name has. The epochs of a mirror's source count too.
     pub fn has_begun_epoch(&self, id: StreamId, epoch: i32) -> bool {
         if self.kafka.epochs.is_restart(epoch) || (epoch < MAX_SOURCE_EPOCH && self.was_mirrored(id)) {
             return true;
         }
         let Some(stream) = self.stream(id) else { return false };
-        let starts: Vec<i32> = self
+        let mut starts: Vec<HybridTime> = self
             .journal
             .events()
             .filter(|event| event.name == stream.name && event.tenant == stream.tenant)
             .filter(|event| matches!(event.change, Change::Created(_) | Change::Restored(_)))
-            .map(|event| epoch_at(event.time))
+            .map(|event| event.time)
             .collect();
+        // The lineage has those that the journal has evicted.
+        let oldest = starts.last().copied().unwrap_or(HybridTime::MAX);
+        starts.extend(self.lineage().beginnings(id).filter(|time| *time < oldest));
         // An epoch is later than its time if the previous one, which may be a restart's, began in the same second.
-        let mut begun = starts.iter().rev().scan(0, |previous: &mut i32, start| {
-            let lowest = previous.saturating_add(1).max(*start);
+        let mut begun = starts.into_iter().rev().map(epoch_at).scan(0, |previous: &mut i32, start| {
+            let lowest = previous.saturating_add(1).max(start);
             let is_free = |epoch: &i32| *previous == 0 || !self.kafka.epochs.is_restart(*epoch);
             *previous = (lowest..i32::MAX).find(is_free).unwrap_or(i32::MAX);
-            Some(*start..=*previous)
+            Some(start..=*previous)
         });
         begun.any(|epochs| epochs.contains(&epoch)) && !self.downtime().covers_epoch(epoch)
     }

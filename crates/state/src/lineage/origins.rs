@@ -88,7 +88,8 @@ fn encode_swap<'a>(swap: &Swap, out: &'a mut Writer) -> &'a mut Writer {
         out.option(stream.as_ref(), |out, stream| _ = out.u64(stream.get()));
     }
     out.bool(swap.continues_live).bool(swap.restores_cursors).bool(swap.is_instant);
-    out.option(swap.new_log_time.as_ref(), |out, time| _ = out.time(*time))
+    out.option(swap.new_log_time.as_ref(), |out, time| _ = out.time(*time));
+    out.option(swap.live_creation.as_ref(), |out, time| _ = out.time(*time))
 }
 
 fn decode_swap(reader: &mut Reader<'_>, code: u8) -> Result<Swap, DecodeError> {
@@ -110,5 +111,6 @@ fn decode_swap(reader: &mut Reader<'_>, code: u8) -> Result<Swap, DecodeError> {
         restores_cursors: reader.bool()?,
         is_instant: reader.bool()?,
         new_log_time: reader.option(Reader::time)?,
+        live_creation: reader.option(Reader::time)?,
     })
 }

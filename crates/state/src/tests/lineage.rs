@@ -114,6 +114,46 @@ fn first_restored_offset_outlasts_restores_that_keep_positions() {
     }
 }
 
+fn advance_to(driver: &mut Driver, second: u64) {
+    driver.apply_at(HybridTime::from_micros((1_800_000_000 + second) * 1_000_000), EntryBody::Tick);
+}
+
+#[test]
+fn epoch_of_a_discarded_restore_outlives_the_journal_from_level_4() {
+    for level in [3, 4] {
+        let (mut driver, created) = with_stream(level);
+        advance_to(&mut driver, 10);
+        let first = restore(&mut driver, RestoreMode::Replace, created, 8);
+        let epoch = driver.state.kafka().epochs.of(first).current();
+        advance_to(&mut driver, 20);
+        let second = restore(&mut driver, RestoreMode::Replace, first, 6);
+        assert!(driver.state.has_begun_epoch(second, epoch));
+        evict_all_events(&mut driver);
+        for state in copies(&driver) {
+            assert_eq!(
+                [epoch, epoch + 1].map(|epoch| state.has_begun_epoch(second, epoch)),
+                [level == 4, false]
+            );
+        }
+    }
+}
+
+#[test]
+fn start_of_offsets_outlasts_restores_that_keep_positions() {
+    let (mut driver, mut stream) = with_stream(4);
+    let mut start = driver.state.stream(stream).unwrap().created;
+    for mode in [RestoreMode::Untrim, RestoreMode::Untrim, RestoreMode::Replace, RestoreMode::Untrim] {
+        stream = restore(&mut driver, mode, stream, 10);
+        if mode == RestoreMode::Replace {
+            start = driver.state.time();
+        }
+        evict_all_events(&mut driver);
+        for state in copies(&driver) {
+            assert_eq!(state.lineage().start_of_offsets(stream), Some(start), "{mode}");
+        }
+    }
+}
+
 #[test]
 fn origins_end_with_the_last_successor() {
     let (mut driver, created) = with_stream(4);
