@@ -92,17 +92,15 @@ pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
 impl Meant {
     /// Returns whether the clients may have moved from `branch` to another candidate by `target`, so that `branch` lacks their records.
     ///
-    /// A restored cluster is meant to replace `branch`, so it counts from its first record on, whatever the old nodes still write. A branch
-    /// that the user has named may be a test beside `branch`, so it counts only if `branch` has had no write since that record. An
-    /// unreadable candidate always counts.
+    /// A candidate that has writes before `target` counts, unless a client has appended to `branch` after all of its writes. Other entries
+    /// are no evidence, because an abandoned node still trims streams and audits. An unreadable candidate always counts.
     #[doc(hidden)]
     pub async fn may_be_superseded(&self, store: &Store, target: &Target) -> Result<bool> {
         // A position identifies its history by itself.
         if matches!(target, Target::Position(_)) {
             return Ok(false);
         }
-        let own = self.open.iter().find(|candidate| candidate.branch == self.branch);
-        let last_record = own.and_then(|own| own.last_record);
+        let mut last_elsewhere = None;
         for other in self.open.iter().filter(|candidate| candidate.branch != self.branch) {
             if other.problem.is_some() {
                 return Ok(true);
@@ -111,11 +109,12 @@ impl Meant {
                 Err(error) if !error.is_retryable() => return Ok(true),
                 read => read?,
             };
-            if first_record.is_some() && (name::has_timestamp(&other.branch) || first_record > last_record) {
-                return Ok(true);
+            if first_record.is_some() {
+                last_elsewhere = last_elsewhere.max(other.last_record);
             }
         }
-        Ok(false)
+        let Some(last_elsewhere) = last_elsewhere else { return Ok(false) };
+        Ok(read::last_append(&BranchView::open(store, &self.branch).await?).await? <= last_elsewhere)
     }
 }
 

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_archive::{Branch, BranchView, ClosedTimes, ObjectKey, Store, ViewRow};
+use duramen_types::access::RESERVED_TENANT;
 use duramen_types::{BranchName, HybridTime};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::name;
 use super::rule::{ArchiveProgress, BranchFacts, BranchGraph, Fork};
 use crate::content::each_entry;
-use crate::{Result, deleted_branch};
+use crate::{Result, deleted_branch, plan};
 
 /// How many branches, or shards of one branch, are read concurrently.
 const READ_CONCURRENCY: usize = 8;
@@ -57,9 +58,10 @@ pub(crate) async fn after(store: &Store, from: &BranchName) -> Result<BranchGrap
         .buffered(READ_CONCURRENCY)
         .try_collect()
         .await?;
-    // The progress of `from` only matters if a descendant has user writes or was created by a restore.
+    // The progress of `from` only matters if a node has run on a descendant, or a restore has created one.
     let matters = |(name, known): (&BranchName, &BranchFacts)| {
-        name::has_timestamp(name) || known.archived.as_ref().is_ok_and(|archived| archived.is_used)
+        name::has_timestamp(name)
+            || known.archived.as_ref().is_ok_and(|archived| archived.last > HybridTime::ZERO)
     };
     if branches.known.iter().any(matters)
         // If `from` is unreadable, the command itself reports that.
@@ -202,6 +204,21 @@ pub(crate) async fn first_entry(view: &BranchView) -> Result<Option<HybridTime>>
         }
     }
     Ok(times.into_iter().min())
+}
+
+/// The time of the last append to a client's stream that still exists, or zero if there is none.
+pub(crate) async fn last_append(view: &BranchView) -> Result<HybridTime> {
+    let shards = stream::iter(view.shard_ids()).map(async |shard| {
+        let rows = view.readable(shard).await?;
+        let state = plan::history(view).state_at(&rows, rows.tip().end).await?;
+        let streams = state.streams().map(|(_, stream)| stream);
+        let of_clients =
+            streams.filter(|stream| stream.tenant.as_str() != RESERVED_TENANT && !stream.name.is_hidden());
+        // Until the first append, a stream has the time of its creation there.
+        let appended = of_clients.filter(|stream| stream.last_append > stream.created);
+        Ok(appended.map(|stream| stream.last_append).max().unwrap_or_default())
+    });
+    shards.buffered(READ_CONCURRENCY).try_fold(HybridTime::ZERO, async |last, next| Ok(last.max(next))).await
 }
 
 /// The time of the last user entry that the branch itself wrote, or `None` if there is none.

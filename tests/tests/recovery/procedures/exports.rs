@@ -40,7 +40,7 @@ fn export_fails_if_it_may_lack_records() -> Result<()> {
 }
 
 #[test]
-fn export_fails_once_a_restored_node_has_written() -> Result<()> {
+fn export_fails_unless_the_old_node_has_the_last_record() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
     let export = commands(PAGE, "Export from the archive")?;
     machine.append()?;
@@ -51,9 +51,11 @@ fn export_fails_once_a_restored_node_has_written() -> Result<()> {
     Tool::ctl(&restored)?.line("restore-point create nightly").succeed()?;
     Tool::ctl(&restored)?.line("archive flush").succeed()?;
     let moved = now();
-    // The old node still runs, and writes last.
-    machine.run("duramenctl restore-point create nightly; duramenctl restore-point create only-old")?;
-    machine.append()?;
+    // The old node still runs, and writes last, but gets no record.
+    machine.run(
+        "duramenctl restore-point create nightly; duramenctl restore-point create only-old
+         duramenctl cursor commit orders billing 5; duramenctl stream create other; duramenctl archive flush",
+    )?;
     let output = machine.fail(&export, "export", 2)?;
     ensure!(output.contains("--branch main-"), "{output}");
 
@@ -63,6 +65,39 @@ fn export_fails_once_a_restored_node_has_written() -> Result<()> {
     for name in ["shared", "only-old"] {
         ensure!(machine.count(&format!("duramen-restore export orders --target-name {name}"))? == 10);
     }
+
+    // One application moves later than another.
+    machine.append()?;
+    ensure!(machine.count(EXPORT)? == 20);
+    Tool::ctl(&restored)?.line("append orders --ack archived").input("newer\n").succeed()?;
+    machine.fail(&export, "export", 2)?;
+    Ok(())
+}
+
+#[test]
+fn export_warns_of_records_after_the_recovery_point() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run(REPLICATE)?;
+    machine.append()?;
+    ensure!(!machine.run(EXPORT)?.contains("--latest-per-shard"));
+    machine
+        .run("systemctl stop duramen; rm -r archive/main/closed; cp -r replica/main/closed archive/main")?;
+    let output = machine.run(EXPORT)?;
+    ensure!(output.contains("10 records after the recovery point"), "{output}");
+    Ok(())
+}
+
+#[test]
+fn export_notes_a_restored_branch_without_writes() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    let good = now();
+    machine.append()?;
+    machine.run(&format!("systemctl stop duramen; duramen-restore branch restored --target-time {good}"))?;
+    machine.node_on("restored").start()?.terminate()?;
+    let output = machine.run(EXPORT)?;
+    ensure!(output.contains("--branch restored"), "{output}");
     Ok(())
 }
 
