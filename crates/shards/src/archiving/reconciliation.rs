@@ -50,13 +50,27 @@ impl ArchiveTask {
     }
 
     /// Claims the branch again if the store has lost its owner object, without which a new cluster could take the branch over.
+    /// Fails if one has already done so.
     async fn restore_owner(&self) -> Result<()> {
         let store = &self.context.store;
         let settings = &self.context.settings;
         // The flush reports a store that doesn't respond.
-        let Ok(Ok(None)) = timeout(LOOKUP_TIMEOUT, Owner::read(store, &settings.branch)).await else {
+        let Ok(Ok(owner)) = timeout(LOOKUP_TIMEOUT, Owner::read(store, &settings.branch)).await else {
             return Ok(());
         };
+        if let Some(owner) = owner {
+            if owner.cluster == settings.cluster {
+                return Ok(());
+            }
+            let message = format!(
+                "{}/owner.json in the archive at {} names another cluster, {}, so this cluster's nodes can't restart. A new node has probably \
+                 claimed the branch while that object was lost. Stop that node, delete the object, and flush again",
+                settings.branch,
+                self.url(),
+                owner.cluster
+            );
+            return Err(Error::new(Code::Unavailable, message));
+        }
         tracing::warn!(branch = %settings.branch, "the archive has lost the branch's owner object; writing it again");
         self.claim_branch().await.map_err(|error| {
             let message = format!(

@@ -54,6 +54,17 @@ fn flush_claims_the_branch_again_if_the_replica_lacks_its_owner() -> Result<()> 
 }
 
 #[test]
+fn flush_fails_if_a_new_node_has_claimed_the_lost_owner() -> Result<()> {
+    let machine = Machine::start(ON_REQUEST)?;
+    machine.append()?;
+    machine.run("rm archive/main/owner.json")?;
+    machine.node_on("main").start_expecting_failure()?;
+    let output = machine.fail(&procedure()?, "flush", 1)?;
+    ensure!(output.contains("main/owner.json"), "{output}");
+    machine.run(&format!("rm archive/main/owner.json\n{}\nsystemctl restart duramen", procedure()?)).map(drop)
+}
+
+#[test]
 fn list_shows_that_the_replica_lacks_a_kept_branch_or_its_protection() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
     machine.append()?;
