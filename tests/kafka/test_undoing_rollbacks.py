@@ -127,6 +127,19 @@ def test_history_of_a_linked_topic_has_a_time_before_the_rollback(node, client):
         assert just_before_in_timeline(node, topic) == {datetime.fromisoformat(before)}
 
 
+def test_printed_searches_find_the_discarded_records_of_every_linked_topic(node, client):
+    application = Application(node, client, "app")
+    application.process("good", 1).commit()
+    good = now()
+    application.process("discarded", 2).commit()
+    wait_for_markers(node)
+    printed = node.ctl("stream", "restore", application.output, "--as-of", good, "--revert", "--linked", "--yes")
+    searches = re.findall(r"duramenctl search (\S+) --as-of (\S+) --since (\S+)", printed)
+    assert {topic for topic, *_ in searches} == {application.output, application.changelog}
+    for topic, as_of, since in searches:
+        assert set(values_of(node.ctl("--json", "search", topic, "--as-of", as_of, "--since", since))) == {"discarded"}
+
+
 def test_linked_rollback_to_the_end_of_an_earlier_rollback_has_whole_transactions(node, client):
     application = Application(node, client, "app")
     application.process("first", 1).commit()

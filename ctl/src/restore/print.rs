@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_client::{CursorChange, RestorePlan, StreamRestore, TenantRestore, when};
-use duramen_types::{HybridTime, Offset, RestoreMode, RestoreState, StreamConfig, counted};
+use duramen_types::{HybridTime, Offset, RestoreMode, RestoreState, StreamConfig, StreamName, counted};
 use serde_json::{Value, json};
 
 use super::Result;
@@ -207,6 +207,16 @@ pub fn outcome(
             let cursors = if args.restore_cursors { " --restore-cursors" } else { "" };
             let undo =
                 suggested("stream restore", stream, &format!("{as_of} --replace{linked}{cursors}"), to);
+            // Each partition has its own first discarded offset, but they share the log time.
+            let period = format!("{as_of} --since {}", when::format(restore.as_of.next()));
+            if !plan.linked_topics.is_empty() {
+                let topics = plan.linked_topics.iter().filter_map(|topic| StreamName::parse(topic).ok());
+                let searches = topics.map(|topic| suggested("search", &topic, &period, to));
+                let searches = Vec::from_iter(searches).join("\n  ");
+                output::line(&format!(
+                    "Within the recovery window, you can read what the linked topics have discarded:\n  {searches}"
+                ))?;
+            }
             if restore.discarded.is_empty() {
                 return if is_linked(plan) || args.restore_cursors {
                     output::line(&format!("Within the recovery window, you can undo this restore:\n  {undo}"))
@@ -216,13 +226,7 @@ pub fn outcome(
             }
             let read = match restore.partitions {
                 1 => suggested("read", stream, &format!("{as_of} --from {}", restore.discarded.start), to),
-                // Each partition has its own first discarded offset, but they share the log time.
-                _ => suggested(
-                    "search",
-                    stream,
-                    &format!("{as_of} --since {}", when::format(restore.as_of.next())),
-                    to,
-                ),
+                _ => suggested("search", stream, &period, to),
             };
             output::line(&format!(
                 "Discarded {}. Within the recovery window, you can read them, or undo this restore:\n  {read}\n  {undo}",
