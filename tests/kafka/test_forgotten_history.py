@@ -169,6 +169,21 @@ def test_members_rejoin_if_their_topic_was_replaced_while_their_shard_was_down(t
                 member.heartbeat()
 
 
+@pytest.mark.parametrize("mode", ["--untrim", "--revert"])
+def test_new_coordinator_keeps_the_members_after_a_restore_that_keeps_positions(node, client, topic, group, mode):
+    client.create(topic, len(PARTITIONS))
+    fill(client, topic, "good")
+    member = StaticMember(client, group, topic)
+    good = now()
+    fill(client, topic, "later")
+    client.trim(topic, 1)
+    node.ctl("stream", "restore", topic, mode, "--as-of", good, "--yes")
+    flood(node, JOURNAL_EVENTS)
+    node.kill()
+    node.start()
+    member.heartbeat()
+
+
 def test_stopped_group_starts_the_partitions_of_a_cancelled_undelete_at_zero(node, client, topic, group):
     client.create(topic, len(PARTITIONS))
     for _ in range(20):
