@@ -29,6 +29,9 @@ class Store(ThreadingHTTPServer):
         self.write_seconds = 0.0
         self.running = threading.Event()
         self.running.set()
+        # Writes wait while it is clear.
+        self.writable = threading.Event()
+        self.writable.set()
 
     def __enter__(self) -> Self:
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
@@ -43,6 +46,11 @@ class Store(ThreadingHTTPServer):
 
     def segments(self) -> dict[str, bytes]:
         return {key: value for key, value in self.objects.copy().items() if "/segments/" in key}
+
+    def release_waiting_writes(self) -> None:
+        """Later writes wait again."""
+        self.writable.set()
+        self.writable.clear()
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -72,6 +80,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         time.sleep(self.server.write_seconds)
+        self.server.writable.wait()
         length = int(self.headers["Content-Length"])
         if len(body := self.rfile.read(length)) == length:
             is_new = self.key not in self.server.objects and self.server.objects.setdefault(self.key, body) is body
