@@ -84,16 +84,12 @@ pub struct ExportReport {
     pub records: u64,
 }
 
-/// Warns of the archived records after the recovery point. The export doesn't need them, so it goes on if they can't be counted.
-async fn warn_of_later_records(view: &BranchView, plan: &Plan) {
-    if let Ok(later) = crate::left_out(view, plan).await
-        && later.records > 0
-    {
-        let more = if later.or_more { "more than " } else { "" };
-        let records = duramen_types::counted(later.records, "record");
-        tracing::warn!(
-            "the archive has {more}{records} after the recovery point; use --latest-per-shard to export everything that is archived"
-        );
+impl ExportReport {
+    /// Counts the changes that the archive has after the exported time, in all streams.
+    #[doc(hidden)]
+    pub async fn left_out(&self, store: &Store) -> Result<crate::Later> {
+        let view = BranchView::open(store, &self.branch).await?;
+        crate::left_out(&view, &plan::cut(&view, &Target::Time(self.time)).await?).await
     }
 }
 
@@ -200,9 +196,7 @@ async fn write(
             "the export may be incomplete, because `cluster recover` has given up writes before this time"
         );
     }
-    if matches!(target, Target::Latest) {
-        Box::pin(warn_of_later_records(&view, &plan)).await;
-    }
+
     let history = plan::history(&view);
     let states = SettledStates::new(&view, &plan, history.clone()).await?;
     if let Some(cutoff) = states.cutoff {

@@ -147,6 +147,18 @@ pub(super) async fn run(
     }
     file.map(OutputFile::publish).transpose()?;
     drop(progress);
+    // The export is complete up to its time, so a failure to count changes nothing.
+    if matches!(target, Target::Latest)
+        && !is_quiet
+        && let Ok(later) = Box::pin(report.left_out(store)).await
+        && later.records > 0
+    {
+        let more = if later.or_more { "more than " } else { "" };
+        eprintln!(
+            "note: the archive has {more}{} after the recovery point; use --latest-per-shard to export everything that is archived",
+            counted(later.records, "record")
+        );
+    }
     let records = report.records;
     let streams = report.streams;
     let at = when::format(report.time);

@@ -58,10 +58,9 @@ pub(crate) async fn after(store: &Store, from: &BranchName) -> Result<BranchGrap
         .buffered(READ_CONCURRENCY)
         .try_collect()
         .await?;
-    // The progress of `from` only matters if a node has run on a descendant, or a restore has created one.
+    // The progress of `from` only matters if a descendant has user writes or was created by a restore.
     let matters = |(name, known): (&BranchName, &BranchFacts)| {
-        name::has_timestamp(name)
-            || known.archived.as_ref().is_ok_and(|archived| archived.last > HybridTime::ZERO)
+        name::has_timestamp(name) || known.archived.as_ref().is_ok_and(|archived| archived.is_used)
     };
     if branches.known.iter().any(matters)
         // If `from` is unreadable, the command itself reports that.

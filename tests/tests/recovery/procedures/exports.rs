@@ -75,29 +75,16 @@ fn export_fails_unless_the_old_node_has_the_last_record() -> Result<()> {
 }
 
 #[test]
-fn export_warns_of_records_after_the_recovery_point() -> Result<()> {
+fn export_notes_the_records_after_the_recovery_point() -> Result<()> {
     let machine = Machine::start(ON_REQUEST)?;
-    machine.append()?;
-    machine.run(REPLICATE)?;
     machine.append()?;
     ensure!(!machine.run(EXPORT)?.contains("--latest-per-shard"));
-    machine
-        .run("systemctl stop duramen; rm -r archive/main/closed; cp -r replica/main/closed archive/main")?;
-    let output = machine.run(EXPORT)?;
+    machine.run(REPLICATE)?;
+    machine.append()?;
+    // The replica has the new records, but none of the objects that show the other shard to be complete.
+    machine.run("cp -r archive/main/shard-0001 replica/main")?;
+    let output = machine.run(&format!("DURAMEN_ARCHIVE=./replica {EXPORT}"))?;
     ensure!(output.contains("10 records after the recovery point"), "{output}");
-    Ok(())
-}
-
-#[test]
-fn export_notes_a_restored_branch_without_writes() -> Result<()> {
-    let machine = Machine::start(ON_REQUEST)?;
-    machine.append()?;
-    let good = now();
-    machine.append()?;
-    machine.run(&format!("systemctl stop duramen; duramen-restore branch restored --target-time {good}"))?;
-    machine.node_on("restored").start()?.terminate()?;
-    let output = machine.run(EXPORT)?;
-    ensure!(output.contains("--branch restored"), "{output}");
     Ok(())
 }
 
