@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from urllib.error import HTTPError
@@ -14,7 +15,7 @@ from codes import rejected
 from member import StaticMember
 from node import BINARIES, CLIENT_PORT, Node
 from placed import PlacedCluster, retry
-from processes import ENVIRONMENT, CommandError
+from processes import ENVIRONMENT, CommandError, wait_for
 from raw import EARLIEST, RawClient
 from test_compaction import now
 from test_disk_loss import shard_of, stream_in_shard
@@ -25,6 +26,7 @@ pytestmark = pytest.mark.slow
 
 PARTITIONS = range(4)
 JOURNAL_EVENTS, HISTORY_EVENTS = 1000, 33_000
+MAX_SKEW_SECONDS = 1
 
 
 @pytest.fixture
@@ -173,6 +175,9 @@ def test_members_rejoin_if_their_topic_was_replaced_while_their_shard_was_down(t
 def test_new_coordinator_keeps_the_members_after_a_restore_that_keeps_positions(node, client, topic, group, mode):
     client.create(topic, len(PARTITIONS))
     fill(client, topic, "good")
+    # Within the tolerated clock skew of the group's generation, an evicted creation may have replaced the topic that the member knows.
+    old_enough = time.monotonic() + MAX_SKEW_SECONDS
+    wait_for("the topic to be older than the skew", lambda: time.monotonic() > old_enough)
     member = StaticMember(client, group, topic)
     good = now()
     fill(client, topic, "later")
