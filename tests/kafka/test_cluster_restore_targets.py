@@ -275,8 +275,18 @@ def test_named_successor_is_known_before_it_has_writes(node):
     rebuild(node, "--as-of", early, "--new-branch", "moved")
     with pytest.raises(CommandError, match="exit code 2(.|\n)*--branch moved"):
         restore_tool(node, "export", "orders")
-    with pytest.raises(CommandError, match="exit code 2(.|\n)*--replacing moved"):
-        on_branch(node, "moved", "cluster", "--as-of", before, "--dry-run")
+    for command in ["cluster", "--dry-run"], ["export", "orders"]:
+        with pytest.raises(CommandError, match="exit code 2(.|\n)*--replacing moved"):
+            on_branch(node, "moved", *command, "--as-of", before)
+    assert len(on_branch(node, "moved", "export", "orders", "--as-of", early).splitlines()) == 1
+
+
+@pytest.mark.parametrize(("options", "marks"), [([], 1), (["--copy"], 0)])
+def test_variable_marks_a_rebuild_but_no_copy(node, options, marks):
+    make_mistake(node)
+    hydrate = ["hydrate", "--archive", node.archive, "--to", node.directory / "rebuilt", "--latest", *options]
+    run(node.directory, "env", "DURAMEN_HYDRATE_REPLACE=true", BINARIES / "duramen-restore", *hydrate)
+    assert len(list(node.archive.glob("verdicts/abandoned/main/*"))) == marks
 
 
 def test_newer_restore_point_on_the_parent_of_a_rebuilt_node_needs_a_branch(node):

@@ -272,7 +272,7 @@ pub(crate) enum Command {
         /// Create a `copy-` branch, which later restores never select as a successor; for inspection
         #[arg(long, conflicts_with = "new_branch")]
         copy: bool,
-        /// Record that the new node takes over the old one's clients, so that `export` never mistakes it for a test
+        /// Record that the new node takes over the old one's clients, so that `export` never mistakes it for a test [env: DURAMEN_HYDRATE_REPLACE=true]
         #[arg(long, conflicts_with = "copy")]
         replace: bool,
         /// Number of concurrent downloads, 1 to 16

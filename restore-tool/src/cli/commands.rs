@@ -132,6 +132,9 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
                 }
                 None => None,
             };
+            // Unlike a flag, the variable can be given to an image of any release.
+            let replace = replace
+                || (!copy && std::env::var("DURAMEN_HYDRATE_REPLACE").is_ok_and(|value| value == "true"));
             // The mark precedes the restore, because a finished one can't be repeated. A rejected one must not leave it.
             if replace && !dry_run {
                 let trial = HydrateOptions { dry_run: true, ..options.clone() };

@@ -7,6 +7,8 @@ locals {
   hydrate_containers = { for number, _ in var.nodes : number => [merge(local.container, local.with_archive, local.with_data, local.restore, local.logs["hydrate"], {
     name    = "hydrate"
     command = ["hydrate", "--to", "/var/lib/duramen", "--latest", "--node-id", number]
+    # Older images would reject the flag --replace.
+    environment = concat(local.restore.environment, [{ name = "DURAMEN_HYDRATE_REPLACE", value = "true" }])
   })] }
 }
 

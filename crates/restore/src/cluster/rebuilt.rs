@@ -117,10 +117,13 @@ pub(super) async fn check_not_skipped(
 
 /// `line`, and every branch to which the clients of one of its branches may have moved. That leaves out a staging branch beside it.
 async fn related(store: &Store, line: &[Branch]) -> Result<BTreeSet<BranchName>> {
-    let mut moves = Abandonment::list(store).await?;
+    let abandonments = Abandonment::list(store).await?;
+    let mut moves = abandonments.clone();
     for name in Branch::list(store).await?.into_iter().filter(|name| !Branch::is_copy(name)) {
         match Branch::open(store, &name).await {
-            Ok(branch) => moves.extend(predecessor(&branch).map(|earlier| (earlier.clone(), name))),
+            Ok(branch) => {
+                moves.extend(predecessor(&branch, &abandonments).map(|earlier| (earlier.clone(), name)))
+            }
             Err(error) if error.is_retryable() => return Err(error.into()),
             Err(_) => {}
         }

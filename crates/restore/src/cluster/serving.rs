@@ -1,7 +1,7 @@
 //! Finds the branch that served the clients at a restore target, before later cluster restores replaced it.
 
 use duramen_archive::cluster_restore::{Founding, is_restore_name};
-use duramen_archive::{Branch, BranchView, Store};
+use duramen_archive::{Abandonment, Branch, BranchView, Store};
 use duramen_types::{BranchName, HybridTime, RestorePointName};
 
 use super::{ClusterError, rebuilt};
@@ -12,29 +12,46 @@ type Result<T> = std::result::Result<T, ClusterError>;
 
 /// Walks back from `current` through the branches that it continues. A target without a time or a name stays on `current`.
 pub async fn serving_at(store: &Store, current: &BranchName, target: &Target) -> Result<BranchName> {
-    if !is_restore_name(current) && !has_timestamp(current) {
+    if *current == BranchName::default() || !matches!(target, Target::Time(_) | Target::Name(_)) {
+        return Ok(current.clone());
+    }
+    let abandonments = Abandonment::list(store).await?;
+    if !is_restore_name(current) && !is_rebuilt(current, &abandonments) {
         return Ok(current.clone());
     }
     let current = Branch::open(store, current).await?;
     match target {
-        Target::Time(time) => at_time(store, current, *time).await,
-        Target::Name(name) => with_restore_point(store, current, name).await,
+        Target::Time(time) => at_time(store, current, *time, &abandonments).await,
+        Target::Name(name) => with_restore_point(store, current, name, &abandonments).await,
         Target::Latest | Target::LatestPerShard | Target::Position(_) => Ok(current.name),
     }
 }
 
-/// The branch that the clients used before `branch`: the replaced one, or the parent of a successor that `hydrate` or `salvage` has named.
-pub(super) fn predecessor(branch: &Branch) -> Option<&BranchName> {
-    if branch.restore.is_none() && has_timestamp(&branch.name) {
+/// Each abandoned branch with its successor.
+type Abandonments = [(BranchName, BranchName)];
+
+/// Whether `hydrate` or `salvage` has named the branch, or has stored that it takes over.
+fn is_rebuilt(branch: &BranchName, abandonments: &Abandonments) -> bool {
+    has_timestamp(branch) || abandonments.iter().any(|(_, successor)| successor == branch)
+}
+
+/// The branch that `branch` continues for the clients: the replaced one, or the parent of a rebuilt cluster.
+pub(super) fn predecessor<'a>(branch: &'a Branch, abandonments: &Abandonments) -> Option<&'a BranchName> {
+    if branch.restore.is_none() && is_rebuilt(&branch.name, abandonments) {
         return branch.ancestry.last().map(|parent| &parent.branch);
     }
     branch.replaces()
 }
 
-async fn at_time(store: &Store, current: Branch, time: HybridTime) -> Result<BranchName> {
+async fn at_time(
+    store: &Store,
+    current: Branch,
+    time: HybridTime,
+    abandonments: &Abandonments,
+) -> Result<BranchName> {
     let mut serving = current.clone();
     let mut is_replaced = false;
-    while let Some(earlier) = predecessor(&serving) {
+    while let Some(earlier) = predecessor(&serving, abandonments) {
         let is_earlier = match &serving.restore {
             Some(_) => match Founding::read(store, &serving.name).await? {
                 Some(founding) if (founding.time..=founding.source_end).contains(&time) => {
@@ -61,11 +78,16 @@ async fn at_time(store: &Store, current: Branch, time: HybridTime) -> Result<Bra
     Ok(chosen.name.clone())
 }
 
-async fn with_restore_point(store: &Store, current: Branch, name: &RestorePointName) -> Result<BranchName> {
+async fn with_restore_point(
+    store: &Store,
+    current: Branch,
+    name: &RestorePointName,
+    abandonments: &Abandonments,
+) -> Result<BranchName> {
     // A point is taken only from `current` and from replaced branches. The parent of a rebuilt cluster can only make it ambiguous.
     let mut candidates = vec![(current.name.clone(), true)];
     let mut branch = current.clone();
-    while let Some(earlier) = predecessor(&branch) {
+    while let Some(earlier) = predecessor(&branch, abandonments) {
         candidates.push((earlier.clone(), branch.restore.is_some()));
         branch = Branch::open(store, earlier).await?;
     }

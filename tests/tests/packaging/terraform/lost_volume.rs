@@ -85,6 +85,7 @@ fn ecs_hydrate_task_targets_the_nodes_data_directory() -> Result<()> {
     for entry in container["environment"].as_array().context("it has an environment")? {
         command.env(entry["name"].as_str().unwrap_or_default(), entry["value"].as_str().unwrap_or_default());
     }
+    ensure!(command.get_envs().any(|(name, _)| name == "DURAMEN_HYDRATE_REPLACE"), "{container:#}");
     let url = format!("file://{}", archive.path().display());
     let error = run(command.env("DURAMEN_ARCHIVE", url)).expect_err("there is no archive");
     ensure!(is_missing_archive(&format!("{error:#}")), "{error:#}");
