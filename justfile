@@ -64,6 +64,12 @@ cluster-restores seeds="3000":
     DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- cluster_restores
     just kafka -o python_files=long_cluster_restores.py
 
+# Simulate second archives with many seeds, kill the copy service 200 times, and fail over and back under running Kafka clients
+second-archive seeds="3000":
+    DURAMEN_SIM_SEEDS={{ seeds }} cargo test --release -p duramen-simulation --test seeded -- second_archive
+    DURAMEN_COPY_KILLS=200 DURAMEN_TESTS=full cargo test --workspace --test system -- second_archive
+    just kafka -o python_files=long_second_archive.py
+
 # Simulate instant restores with many seeds, and compare them with copies
 references seeds="5000":
     DURAMEN_SIM_SEEDS={{ seeds }} DURAMEN_TESTS=full cargo test --release -p duramen-simulation --test seeded -- references

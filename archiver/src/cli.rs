@@ -2,6 +2,7 @@
 
 mod help;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub const EXIT_TRY_AGAIN: u8 = 6;
 #[error("{0}")]
 pub struct UsageError(pub String);
 
-/// Maintain an archive: expire and merge segments, move or encrypt it, manage its keys, and archive a stopped node
+/// Maintain an archive: expire and merge segments, copy, move or encrypt it, manage its keys, and archive a stopped node
 #[derive(Debug, Parser)]
 #[command(name = "duramen-archiver", version = duramen_build_info::VERSION, after_help = help::MAIN)]
 pub struct Cli {
@@ -106,7 +107,7 @@ pub enum Command {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Move a live archive to another location, and encrypt it if the destination has a key
+    /// Keep a second archive up to date, or move a live archive; the destination is encrypted if it has a key
     #[command(after_help = help::COPY)]
     Copy(CopyArgs),
     /// Manage the keys of an encrypted archive
@@ -153,6 +154,9 @@ pub struct Expire {
     /// Count days from this machine's time again, after a node has run with a clock that was ahead, and do nothing else
     #[arg(long, conflicts_with_all = ["window", "floor", "lost", "merge", "hosted", "delete", "pause"])]
     pub reset_clock: bool,
+    /// Also extend the Object Lock of the objects that would otherwise lose it, even if the other steps fail
+    #[arg(long, conflicts_with_all = ["pause", "reset_clock"])]
+    pub extend_locks: bool,
     /// Change the archive, instead of doing a dry run
     #[arg(long)]
     pub delete: bool,
@@ -198,14 +202,37 @@ pub struct Erase {
 #[derive(Debug, Args)]
 pub struct CopyArgs {
     /// Destination: an empty prefix or directory, written like --archive
-    #[arg(long, value_name = "URL")]
-    pub to: String,
+    #[arg(long, value_name = "URL", required_unless_present = "detach")]
+    pub to: Option<String>,
     /// Key of the destination, unless its URL has one: file:PATH, aws-kms:ARN or command:PROGRAM
     #[arg(long, value_name = "KEY")]
     pub to_key: Option<String>,
     /// Allow a plain destination for an encrypted source
     #[arg(long, conflicts_with = "to_key")]
     pub decrypt: bool,
+    /// Keep the destination seconds behind the source, as a second archive, until it is detached
+    #[arg(long, group = "step")]
+    pub follow: bool,
+    /// Catch up and exit, with 1 if a branch has stalled
+    #[arg(long, requires = "follow", conflicts_with_all = ["dry_run", "finish", "check", "abort", "detach"])]
+    pub once: bool,
+    /// Also fail if the source is still being written, which takes 15 seconds to tell; for a switchover
+    #[arg(long = "final", requires = "once")]
+    #[arg(conflicts_with_all = ["listen", "dry_run", "finish", "check", "abort", "detach"])]
+    pub is_final: bool,
+    /// Address at which to serve /health, /live and /metrics, such as 127.0.0.1:7704
+    #[arg(long, value_name = "ADDRESS", requires = "follow")]
+    #[arg(conflicts_with_all = ["once", "dry_run", "finish", "check", "abort", "detach"])]
+    pub listen: Option<SocketAddr>,
+    /// Name under which to report to the source, whose nodes then show the copy's state
+    #[arg(long, value_name = "NAME", requires = "follow", conflicts_with_all = ["dry_run", "finish", "check", "abort", "detach"])]
+    pub report: Option<BranchName>,
+    /// Make the second archive in --archive an ordinary one, for nodes whose first bucket is lost; this can't be undone
+    #[arg(long, group = "step", conflicts_with_all = ["to", "to_key", "decrypt"])]
+    pub detach: bool,
+    /// Skip the confirmation for --detach
+    #[arg(long, requires = "detach", conflicts_with_all = ["follow", "dry_run", "finish", "check", "abort", "to"])]
+    pub yes: bool,
     /// Show how much is left to copy, and change nothing
     #[arg(long, group = "step")]
     pub dry_run: bool,
@@ -213,7 +240,7 @@ pub struct CopyArgs {
     #[arg(long, group = "step")]
     pub finish: bool,
     /// Finish despite the holds of commands that are no longer running
-    #[arg(long, requires = "finish", conflicts_with_all = ["dry_run", "check", "abort"])]
+    #[arg(long, requires = "finish", conflicts_with_all = ["dry_run", "check", "abort", "follow", "detach"])]
     pub ignore_holds: bool,
     /// Check that the source is fenced and fully copied, before you delete it
     #[arg(long, group = "step")]
@@ -222,10 +249,10 @@ pub struct CopyArgs {
     #[arg(long, group = "step")]
     pub abort: bool,
     /// Abort without contacting the destination; only safe if no node has archived to it
-    #[arg(long, requires = "abort", conflicts_with_all = ["dry_run", "check", "finish"])]
+    #[arg(long, requires = "abort", conflicts_with_all = ["dry_run", "check", "finish", "follow", "detach"])]
     pub destination_lost: bool,
     /// Number of an unfinished abort to continue; only safe if its process has exited
-    #[arg(long, value_name = "N", requires = "abort", conflicts_with_all = ["dry_run", "check", "finish"])]
+    #[arg(long, value_name = "N", requires = "abort", conflicts_with_all = ["dry_run", "check", "finish", "follow", "detach"])]
     pub take_over: Option<u64>,
 }
 

@@ -59,7 +59,7 @@ pub async fn run(
     print_line(&summary(source, destination, arguments, &report, seconds))
 }
 
-fn check_usage(source: &Store, destination: &Store, arguments: &CopyArgs) -> anyhow::Result<()> {
+pub fn check_usage(source: &Store, destination: &Store, arguments: &CopyArgs) -> anyhow::Result<()> {
     let usage = |message: &str| UsageError(message.to_owned());
     ensure!(
         !destination.url().starts_with("memory:"),
@@ -77,7 +77,7 @@ fn check_usage(source: &Store, destination: &Store, arguments: &CopyArgs) -> any
     Ok(())
 }
 
-fn show(display: &mut Option<ProgressDisplay>, progress: Progress, json: bool) {
+pub fn show(display: &mut Option<ProgressDisplay>, progress: Progress, json: bool) {
     if !matches!(progress, Progress::Copied(_)) {
         *display = None;
     }
@@ -87,6 +87,7 @@ fn show(display: &mut Option<ProgressDisplay>, progress: Progress, json: bool) {
         }
         Progress::Copied(bytes) => display.iter().for_each(|display| display.advance(1, bytes)),
         Progress::Listing if !json => eprintln!("comparing the source with the destination"),
+        Progress::Verifying if !json => eprintln!("verifying the copy"),
         Progress::Fencing if !json => eprintln!("stopping all writes to the source"),
         _ => {}
     }
@@ -125,33 +126,49 @@ fn summary(
     format!("copied {amount} to {to}, {form}, in {seconds:.1} s\n{next}")
 }
 
-/// The commands name the destination in full, because the shell's variables still name the source.
 fn next_steps(destination: &Store, arguments: &CopyArgs, report: &CopyReport) -> String {
-    let url = without_secrets(&arguments.to);
-    let (location, query) = url.split_once('?').unwrap_or((&url, ""));
-    let query: Vec<_> = query.split('&').filter(|parameter| !parameter.starts_with("key")).collect();
-    let url = format!("{location}?{}", query.join("&")).trim_end_matches('?').to_owned();
-    let key = destination.key().map(|key| match key.path().map(std::path::absolute) {
-        Some(Ok(path)) => format!("file:{}", path.display()),
-        _ => key.to_string(),
-    });
-    let key_id =
-        (report.key_id.is_some() || arguments.decrypt).then(|| ExpectedKeyId(report.key_id).to_string());
-    let mut text = "the move has finished; restart the nodes one by one with these settings, and give them to the tools:".to_owned();
-    let mut options = String::new();
-    for (variable, option, value) in [
-        ("DURAMEN_ARCHIVE", "archive", Some(url)),
-        ("DURAMEN_ARCHIVE__KEY", "key", key),
-        ("DURAMEN_ARCHIVE__KEY_ID", "key-id", key_id),
-    ] {
-        let Some(value) = value.as_deref().map(quoted) else { continue };
-        text += &format!("\n  {variable}={value}");
-        options += &format!(" --{option} {value}");
-    }
+    let key_id = (report.key_id.is_some() || arguments.decrypt).then_some(ExpectedKeyId(report.key_id));
+    let NewSettings { variables, options } =
+        NewSettings::of(destination, arguments.to.as_deref().unwrap_or_default(), key_id);
+    let mut text = format!(
+        "the move has finished; restart the nodes one by one with these settings, and give them to the tools:{variables}"
+    );
     if report.key_id.is_some() {
         text += "\nexport the new archive's own recovery file, unless you have done so already:";
         text += &format!("\n  duramen-archiver key export new-recovery.json{options}");
     }
     text += "\nbefore you delete the source, run this command with --check, and verify the new archive:";
     text + &format!("\n  duramen-restore verify --full{options}")
+}
+
+/// How nodes and tools reach an archive. Suggested commands name it in full, because the shell's variables still name the old one.
+pub struct NewSettings {
+    /// One indented line for each variable, each after a line break.
+    pub variables: String,
+    /// The same as options, each after a space.
+    pub options: String,
+}
+
+impl NewSettings {
+    pub fn of(store: &Store, url: &str, key_id: Option<ExpectedKeyId>) -> Self {
+        let url = without_secrets(url);
+        let (location, query) = url.split_once('?').unwrap_or((&url, ""));
+        let query: Vec<_> = query.split('&').filter(|parameter| !parameter.starts_with("key")).collect();
+        let url = format!("{location}?{}", query.join("&")).trim_end_matches('?').to_owned();
+        let key = store.key().map(|key| match key.path().map(std::path::absolute) {
+            Some(Ok(path)) => format!("file:{}", path.display()),
+            _ => key.to_string(),
+        });
+        let mut settings = Self { variables: String::new(), options: String::new() };
+        for (variable, option, value) in [
+            ("DURAMEN_ARCHIVE", "archive", Some(url)),
+            ("DURAMEN_ARCHIVE__KEY", "key", key),
+            ("DURAMEN_ARCHIVE__KEY_ID", "key-id", key_id.map(|id| id.to_string())),
+        ] {
+            let Some(value) = value.as_deref().map(quoted) else { continue };
+            settings.variables += &format!("\n  {variable}={value}");
+            settings.options += &format!(" --{option} {value}");
+        }
+        settings
+    }
 }

@@ -14,7 +14,7 @@ use duramen_types::HybridTime;
 use parking_lot::Mutex;
 
 use crate::cli::Expire;
-use crate::{impact, versioning};
+use crate::{impact, locks, versioning};
 
 /// The horizon lies this far before the start of the window.
 const HORIZON_MARGIN: Duration = Duration::from_secs(24 * 3600);
@@ -29,6 +29,51 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
     }
     if arguments.pause {
         return pause(store, json).await;
+    }
+    if !arguments.extend_locks {
+        if matches!(duramen_archive::object_lock::last_extension(store).await, Ok(Some(_))) {
+            eprintln!(
+                "warning: earlier runs have extended this archive's locks, but this one doesn't; add --extend-locks"
+            );
+        }
+        return maintain(store, arguments, json).await;
+    }
+    let maintained =
+        if has_only_locks(store, arguments).await { Ok(()) } else { maintain(store, arguments, json).await };
+    // A usage error promises that nothing was changed.
+    if maintained.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Error::Usage(_)))) {
+        return maintained;
+    }
+    match (maintained, locks::run(store, !arguments.delete, json).await) {
+        (Err(first), Err(second)) => Err(anyhow::anyhow!("{first:#}\n{second:#}")),
+        (maintained, locked) => maintained.and(locked),
+    }
+}
+
+/// Whether the archive has no other maintenance, and the arguments enable none.
+async fn has_only_locks(store: &Store, arguments: &Expire) -> bool {
+    let Expire { window, floor, lost, merge, hosted, erase, no_erase, .. } = arguments;
+    let enables_more =
+        window.is_some() || floor.is_some() || !lost.is_empty() || *merge || *hosted || *erase || *no_erase;
+    !enables_more && matches!(Floor::newest(store).await, Ok(None))
+}
+
+/// Only the initial transfer takes the source's window, and the source may have got one since.
+async fn warn_about_copy_without_window(store: &Store) {
+    let Ok(Some(state)) = duramen_archive::second_archive::attached(store).await else { return };
+    let lacks_window =
+        Floor::newest(store).await.is_ok_and(|floor| floor.is_none_or(|floor| !floor.has_window()));
+    if lacks_window && state.limit.time > HybridTime::ZERO {
+        eprintln!(
+            "warning: the source has a retention window, but this copy has none, so it keeps what the source has expired or erased; add \
+             --window, and --erase if you use that"
+        );
+    }
+}
+
+async fn maintain(store: &Store, arguments: &Expire, json: bool) -> anyhow::Result<()> {
+    if arguments.window.is_none() {
+        warn_about_copy_without_window(store).await;
     }
     let options = Options {
         window: arguments.window,
@@ -79,6 +124,9 @@ pub async fn run_and_print(
         crate::print_line(&format!("{report}{note}{end}"))?;
     }
     anyhow::ensure!(report.problems().is_empty(), "the run is incomplete: {}", report.problems().join("\n"));
+    if let Some(held_back) = &report.copy_limit {
+        anyhow::bail!("{held_back}; see \"Second archive\" in the runbook");
+    }
     let is_blocked = report.merging.is_some_and(|merging| !merging.blocking_holds.is_empty());
     anyhow::ensure!(
         !(is_blocked && options.delete),
@@ -216,8 +264,8 @@ fn catch_up_warning(horizon: HybridTime, trigger: Trigger) -> String {
     }
 }
 
-/// Fails unless the operator confirms. `report` is that of a dry run.
-pub fn ask(warning: &str, report: &MaintenanceReport) -> anyhow::Result<()> {
+/// Fails unless the operator confirms. `report` describes the current state, or a dry run.
+pub fn ask(warning: &str, report: &dyn std::fmt::Display) -> anyhow::Result<()> {
     if !stdin().is_terminal() {
         return Err(Error::Usage(format!("{warning}. Nothing was changed; add --yes to confirm")).into());
     }

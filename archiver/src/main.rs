@@ -1,14 +1,17 @@
-//! The `duramen-archiver` binary: archives a stopped node, deletes orphaned and expired segments, moves an archive and manages its keys.
+//! The `duramen-archiver` binary: archives a stopped node, deletes orphaned and expired segments, copies or moves an archive, and manages its keys.
 
 #[macro_use(eprint, eprintln)]
 extern crate duramen_text;
 
 mod cli;
 mod copy;
+mod detach;
 mod erase;
 mod expire;
+mod follow;
 mod impact;
 mod key;
+mod locks;
 mod rebuild;
 mod rebuild_identity;
 mod run;
@@ -22,7 +25,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
 use duramen_archive::copy::CopyError;
+use duramen_archive::second_archive::{check_may_write, check_not_attached};
 use duramen_archive::{AccessProblem, BranchView, LOG_DIRECTIVES, Random, Store, StoreOptions};
+use duramen_restore_core::copy_service::ServiceError;
 use duramen_tiering::collect_orphans;
 use duramen_types::access::redacted;
 use duramen_types::{BranchName, Clock, SystemClock, counted};
@@ -83,7 +88,9 @@ fn main() -> ExitCode {
 fn exit_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     let archive = match cause.downcast_ref() {
         Some(CopyError::Archive(error)) => Some(error),
-        _ => cause.downcast_ref(),
+        _ => {
+            cause.downcast_ref::<ServiceError>().and_then(ServiceError::store_error).or(cause.downcast_ref())
+        }
     };
     if archive.and_then(duramen_archive::Error::access_problem) == Some(AccessProblem::KmsUnavailable) {
         return Some(EXIT_TRY_AGAIN);
@@ -99,7 +106,9 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
     duramen_text::variables::check_encryption_variables().map_err(|error| UsageError(error.to_string()))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let random = Random::from_system();
-    let patience = if matches!(command, Command::Copy(_)) { COPY_PATIENCE } else { Duration::ZERO };
+    // The copy service retries by itself, and has to report an outage at once.
+    let is_move = matches!(&command, Command::Copy(arguments) if !arguments.follow && !arguments.detach);
+    let patience = if is_move { COPY_PATIENCE } else { Duration::ZERO };
     let open = async |url: &str, key, key_id| {
         let options = StoreOptions { key, key_id, patience, ..StoreOptions::default() };
         Store::open(url, &options, Arc::clone(&clock), random.clone()).await
@@ -121,11 +130,19 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
             options.shards = shards;
             options.allow_empty_shards = allow_empty_shards;
             options.dry_run = dry_run;
+            check_not_attached(&store, "it has no archive.json until you detach it").await?;
             rebuild_identity::run(&store, options, json).await
         }
         Command::Copy(arguments) => {
-            copy::run(&store, &open(&arguments.to, arguments.to_key.clone(), None).await?, &arguments, json)
-                .await
+            let Some(to) = &arguments.to else {
+                return detach::run(&store, &archive, arguments.yes, json).await;
+            };
+            let destination = open(to, arguments.to_key.clone(), None).await?;
+            if arguments.follow {
+                follow::run(&store, &destination, &arguments, json).await
+            } else {
+                copy::run(&store, &destination, &arguments, json).await
+            }
         }
         Command::Key(KeyCommand::List) => key::list(&store, json).await,
         Command::Key(KeyCommand::Add { new }) => key::add(&store, &new, json).await,
@@ -138,6 +155,10 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
 
 async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -> anyhow::Result<()> {
     let view = BranchView::open(store, branch).await?;
+    if delete {
+        // The copy service's uploads look like orphans until it has committed them.
+        check_may_write(store, branch).await?;
+    }
     // Before the first deletion: one shard of a newer release makes the whole branch a newer one.
     for shard in view.shard_ids() {
         if let Err(error) = view.log(shard).await

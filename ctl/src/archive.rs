@@ -79,7 +79,20 @@ fn summary(status: &Value) -> Vec<(&'static str, String)> {
         ("lag", lag),
     ];
     let state = &status["maintenance"];
-    rows.into_iter().chain(retention(state)).chain(maintenance(state)).chain(errors).collect()
+    let copies = items(&status["second_archives"]).map(|copy| ("second archive", second_archive(copy)));
+    rows.into_iter().chain(retention(state)).chain(maintenance(state)).chain(copies).chain(errors).collect()
+}
+
+fn second_archive(copy: &Value) -> String {
+    let lag = when::format_duration(Duration::from_secs(copy["lag_seconds"].as_u64().unwrap_or_default()));
+    let mut line = format!("{}: {lag} behind, reported {}", text(&copy["name"]), time(&copy["reported"]));
+    if copy["overdue"] == true {
+        line += "; OVERDUE, so its copy service may have stopped";
+    }
+    if copy["problem"].is_string() {
+        line += &format!("; {}", text(&copy["problem"]));
+    }
+    line
 }
 
 /// Returns no rows for a node that doesn't report the retention window, or has not read it yet.

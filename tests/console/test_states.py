@@ -115,6 +115,27 @@ def test_backups_show_the_last_maintenance_run(console, node):
     console.review("maintenance")
 
 
+def test_backups_show_a_second_archive_and_its_problem(console, node):
+    append(node, "orders", orders(10))
+    node.ctl("archive", "flush")
+    source = ["--archive", node.archive]
+    copy = [BINARIES / "duramen-archiver", "copy", "--follow", "--once", "--report", "west", "--to", node.directory / "west", *source]
+
+    def show_next_report():
+        run(node.directory, *copy)
+        node.kill()
+        node.start()
+        console.open(node, "backups")
+
+    run(node.directory, BINARIES / "duramen-restore", "branch", "side", "--latest", *source)
+    show_next_report()
+    console.shows("Second archive", "west: ", "behind, reported")
+    run(node.directory, BINARIES / "duramen-restore", "branch", "delete", "side", *source)
+    show_next_report()
+    console.shows("Second archive behind", "side is deleted only in the source")
+    console.review("second-archive")
+
+
 def test_single_and_missing_keys_are_announced_on_every_page(console: Console, tmp_path: Path) -> None:
     key = tmp_path / "archive.key"
     banner = console.page.locator("#alerts")

@@ -20,6 +20,7 @@ const DATA_DIRECTORY: &str = "data";
 pub(crate) struct Minio {
     pub address: SocketAddr,
     program: PathBuf,
+    credentials: Credentials,
     // Declared before the directory, so that the process is killed before its files are deleted.
     process: Mutex<Process>,
     directory: TempDir,
@@ -45,11 +46,11 @@ pub(crate) fn program() -> Result<PathBuf> {
 }
 
 impl Minio {
-    pub fn start(program: &Path) -> Result<Self> {
+    pub fn start(program: &Path, credentials: &Credentials) -> Result<Self> {
         // Another process may take the chosen port before MinIO binds it, so retry with a different port.
         let mut last = None;
         for _ in 0..5 {
-            match Self::start_once(program) {
+            match Self::start_once(program, credentials) {
                 Ok(server) => return Ok(server),
                 Err(error) => last = Some(error),
             }
@@ -57,11 +58,17 @@ impl Minio {
         Err(last.expect("at least one attempt was made").context("MinIO does not start"))
     }
 
-    fn start_once(program: &Path) -> Result<Self> {
+    fn start_once(program: &Path, credentials: &Credentials) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("duramen-minio-").tempdir()?;
         let [address] = free_addresses()?;
-        let process = Mutex::new(serve(program, address, directory.path())?);
-        Ok(Self { address, program: program.to_owned(), process, directory })
+        let process = Mutex::new(serve(program, credentials, address, directory.path())?);
+        Ok(Self {
+            address,
+            program: program.to_owned(),
+            credentials: credentials.clone(),
+            process,
+            directory,
+        })
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {
@@ -77,7 +84,7 @@ impl Minio {
         // Another process's connection may briefly occupy the port.
         let deadline = Deadline::after_secs(60);
         loop {
-            match serve(&self.program, self.address, self.directory.path()) {
+            match serve(&self.program, &self.credentials, self.address, self.directory.path()) {
                 Ok(process) => {
                     *self.process.lock() = process;
                     return Ok(());
@@ -97,8 +104,12 @@ impl Minio {
 }
 
 /// Starts MinIO on the data in `directory`, and waits until it accepts requests.
-fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Process> {
-    let credentials = Credentials::ours();
+fn serve(
+    program: &Path,
+    credentials: &Credentials,
+    address: SocketAddr,
+    directory: &Path,
+) -> Result<Process> {
     let [console] = free_addresses()?;
     let mut command = Command::new(program);
     command

@@ -150,6 +150,13 @@ impl S3Server {
         }
     }
 
+    /// Starts a dedicated MinIO whose access key is `account`, and whose secret key is `{account}-secret`.
+    pub fn minio_of(account: &str) -> Result<Option<Self>> {
+        let credentials =
+            Credentials { access_key: account.to_owned(), secret_key: format!("{account}-secret") };
+        minio_program()?.map(|program| Self::start_minio_with(&program, credentials)).transpose()
+    }
+
     /// Starts the MinIO release of January 2025. Returns `None` if it is not installed (see [`crate::tool()`]).
     pub fn older_minio() -> Result<Option<Self>> {
         crate::tool("../older-minio/bin/minio")?.map(|program| Self::start_minio(&program)).transpose()
@@ -172,9 +179,16 @@ impl S3Server {
     }
 
     fn start_minio(program: &std::path::Path) -> Result<Self> {
-        let minio = Minio::start(program)?;
-        let endpoint = format!("http://{}", minio.address);
-        Ok(Self::ours(endpoint, Server::Minio { minio }))
+        Self::start_minio_with(program, Credentials::ours())
+    }
+
+    fn start_minio_with(program: &std::path::Path, credentials: Credentials) -> Result<Self> {
+        let minio = Minio::start(program, &credentials)?;
+        Ok(Self {
+            endpoint: format!("http://{}", minio.address),
+            credentials,
+            server: Server::Minio { minio },
+        })
     }
 
     fn external(endpoint: &str) -> Self {

@@ -18,6 +18,7 @@ mod object_store;
 mod orphans;
 mod other_leaders;
 mod provider_errors;
+mod second_archive;
 mod self_hosted;
 mod store_outages;
 mod two_archivers;

@@ -47,7 +47,9 @@ Examples:
   duramen-archiver expire --archive s3://bucket/prefix --merge --delete
   # Set a window, and leave the daily runs to the nodes
   duramen-archiver expire --archive s3://bucket/prefix --window 30d --hosted --delete
-  # Stop those runs during an incident
+  # The daily run for a bucket with Object Lock
+  duramen-archiver expire --archive s3://bucket/prefix --extend-locks --delete
+  # Stop the nodes' runs during an incident
   duramen-archiver expire --archive s3://bucket/prefix --pause";
 
 pub(super) const REBUILD: &str = "\
@@ -68,11 +70,22 @@ Examples:
   duramen-archiver rebuild-identity --archive s3://bucket/prefix --shards 8";
 
 pub(super) const COPY: &str = "\
-Each run copies what the destination lacks, so you can interrupt and repeat it. The destination can't be used until --finish has \
-succeeded. Archiving pauses from --finish until the nodes are restarted with the new URL.
+Each run copies what the destination lacks, so you can interrupt and repeat it.
+
+With --follow, the destination is a second archive. It can be restored at any time without the source, and nothing that happens to the \
+source destroys it. The URL option `profile` gives each side its own AWS profile.
+
+Without --follow, this is a move. The destination can't be used until --finish has succeeded. Archiving pauses from --finish until the \
+nodes are restarted with the new URL.
 
 Examples:
-  # Copy while the nodes run, and repeat until little is left
+  # Keep a second archive in another account
+  duramen-archiver copy --follow --archive 's3://east/log?profile=east' --to s3://west/log --listen 127.0.0.1:7704
+  # Before a planned switchover, with the nodes stopped
+  duramen-archiver copy --follow --once --final --archive 's3://east/log?profile=east' --to s3://west/log
+  # The first bucket is lost, and the running nodes shall use the copy
+  duramen-archiver copy --detach --archive s3://west/log
+  # Move: copy while the nodes run, and repeat until little is left
   duramen-archiver copy --archive s3://old/log --to s3://new/log --to-key file:/etc/duramen/archive.key
   # Switch over, and then restart the nodes with the new URL and key
   duramen-archiver copy --archive s3://old/log --to s3://new/log --to-key file:/etc/duramen/archive.key --finish

@@ -22,6 +22,19 @@ pub struct Recovery {
     pub writable_after_ms: Option<u64>,
 }
 
+/// The last report of a second archive.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SecondArchive {
+    pub name: String,
+    pub url: String,
+    pub reported: u64,
+    pub overdue: bool,
+    pub recovery_point: u64,
+    pub lag_seconds: u64,
+    pub problem: Option<String>,
+}
+
 /// Whether the archive is merged, and the result of its last completed maintenance run.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 #[non_exhaustive]

@@ -15,6 +15,8 @@ pub mod status;
 mod topics;
 
 pub use activity::Activity;
+#[doc(hidden)]
+pub use backups::SecondArchive;
 pub use backups::{ArchiveBranch, Encryption, Maintenance, Recovery};
 pub use compaction::PartitionCompaction;
 pub use encoder::{Encoder, NO_TIMESTAMP};

@@ -29,6 +29,9 @@ pub enum AccessProblem {
     CopyUnfinished,
     /// The archive was fenced by a copy to another location.
     Moved,
+    /// The archive is a second archive that still follows its source, and the operation needs an ordinary one.
+    #[doc(hidden)]
+    CopyAttached,
 }
 
 impl AccessProblem {
@@ -43,6 +46,7 @@ impl AccessProblem {
             Self::KeyIdMismatch => "key_id_mismatch",
             Self::CopyUnfinished => "copy_unfinished",
             Self::Moved => "moved",
+            Self::CopyAttached => "copy_attached",
         }
     }
 
@@ -56,6 +60,7 @@ impl AccessProblem {
             Self::KeyIdMismatch,
             Self::CopyUnfinished,
             Self::Moved,
+            Self::CopyAttached,
         ]
         .into_iter()
         .find(|problem| problem.code() == code)

@@ -12,6 +12,7 @@ mod error;
 mod fence;
 mod replaced;
 mod reports;
+mod seed;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -26,12 +27,15 @@ use self::abort_lock::AbortLock;
 pub(crate) use self::abort_lock::LockRecord;
 pub use self::error::CopyError;
 use self::fence::{Fence, ShardEnd};
+#[doc(hidden)]
+pub use self::seed::{Seed, Transferred};
 pub use self::transfer::Totals;
 use self::transfer::{Selection, Transfer};
-use crate::descriptor::{ABORTED, Descriptor};
+use crate::descriptor::{ABORTED, Descriptor, Purpose};
 use crate::encryption::KeyId;
 use crate::paths::{self, DocumentKey};
 use crate::relocation::Relocation;
+use crate::second_archive::check_not_attached;
 use crate::{Error, Identity, ObjectKey, Store};
 
 type Result<T> = std::result::Result<T, CopyError>;
@@ -51,6 +55,9 @@ pub enum Progress {
     Copied(u64),
     /// From now on, the source accepts no manifests.
     Fencing,
+    /// The initial transfer of a second archive is being verified.
+    #[doc(hidden)]
+    Verifying,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -97,6 +104,7 @@ impl<'a> ArchiveCopy<'a> {
     ) -> Result<Self> {
         destination::check_separate(source, destination)?;
         let identity = Identity::open(source).await?;
+        check_not_attached(source, "to move it, start a new copy of its source").await?;
         let relocation = Relocation::to(destination);
         let is_fenced = match Relocation::read(source).await? {
             Some(other) if other != relocation => return Err(other.error(source).into()),
@@ -112,7 +120,7 @@ impl<'a> ArchiveCopy<'a> {
         let (stage, ends) = self.survey().await?;
         let mut report = self.report(stage);
         if stage < Stage::Finished {
-            destination::inspect(self.destination, self.identity, &ends).await?;
+            destination::inspect(self.destination, self.identity, Purpose::Move, &ends).await?;
             let plan = self.transfer.plan(&Selection::new(&ends, stage)).await?;
             report.copied = plan.totals;
             report.ignored = plan.ignored;
@@ -126,7 +134,7 @@ impl<'a> ArchiveCopy<'a> {
         if stage == Stage::Finished {
             return Ok(self.report(stage));
         }
-        destination::prepare(self.destination, self.identity, &ends).await?;
+        destination::prepare(self.destination, self.identity, Purpose::Move, &ends).await?;
         let mut report = self.report(stage);
         self.transfer.run(&Selection::new(&ends, stage), &mut report).await?;
         // A report from after the fence may list a marker as a finding.
@@ -219,6 +227,7 @@ impl<'a> ArchiveCopy<'a> {
         }
         if !is_destination_lost {
             destination::check_present(self.destination).await?;
+            destination::check_not_second_archive(self.destination).await?;
             match self.destination.create(&ObjectKey::Archive, Bytes::from_static(ABORTED)).await {
                 Err(Error::Exists(_)) => return Err(CopyError::AlreadyFinished),
                 written => written?,
@@ -235,6 +244,7 @@ impl<'a> ArchiveCopy<'a> {
     }
 
     async fn survey(&self) -> Result<(Stage, Vec<ShardEnd>)> {
+        destination::check_not_second_archive(self.destination).await?;
         let stage = match Descriptor::read(self.destination).await? {
             Some(found)
                 if found.identity == self.identity && Relocation::read(self.source).await?.is_some() =>

@@ -10,8 +10,10 @@ use crate::deletion_marker::Undeletion;
 use crate::descriptor::Descriptor;
 use crate::encryption::Wrapping;
 use crate::manifest::{Checkpoint, Page};
+use crate::object_lock::Extension;
 use crate::paths::DocumentKey;
 use crate::relocation::Relocation;
+use crate::second_archive::{Record, SecondArchiveReport};
 use crate::{
     Branch, Closed, DeletionMarker, DrillReport, Expired, Floor, FormatError, Hold, MAX_PUT_BYTES, Manifest,
     ObjectKey, Owner, Rewritten, RewrittenKind, Snapshot, Store, Trailer, Verdict,
@@ -52,7 +54,12 @@ pub async fn describe_document(store: &Store, key: &DocumentKey) -> crate::Resul
         }),
         DocumentKey::Undeletion { .. } => Undeletion::decode(bytes).map(|record| to_json(&record)),
         DocumentKey::AbortLock(_) => LockRecord::decode(bytes).map(|record| to_json(&record)),
-        DocumentKey::Pending => Descriptor::decode(bytes).map(|pending| to_json(&pending.body())),
+        DocumentKey::Pending => {
+            Descriptor::decode_pending(bytes).map(|(pending, _)| to_json(&pending.body()))
+        }
+        DocumentKey::CopyState(_) => Record::decode(bytes).map(|record| to_json(&record)),
+        DocumentKey::CopyReport { .. } => SecondArchiveReport::decode(bytes).map(|report| to_json(&report)),
+        DocumentKey::LockExtension(_) => Extension::decode(bytes).map(|record| to_json(&record)),
         DocumentKey::Relocation => Relocation::decode(bytes).map(|relocation| to_json(&relocation)),
         DocumentKey::Wrapping(_) => Wrapping::decode(bytes).map(|wrapping| to_json(&wrapping)),
         DocumentKey::Founding(_) => Founding::decode(bytes).map(|founding| to_json(&founding)),

@@ -1,4 +1,6 @@
 //! The content of `archive.json` and `pending.json`. Version 1 describes a plain archive, and version 2 an encrypted one.
+//!
+//! Version 3 is the `pending.json` of a second archive. Release 0.4.0 rejects it, and so can't take it for an unfinished move.
 
 use bytes::Bytes;
 use duramen_types::{ArchiveId, DecodeError, HybridTime};
@@ -11,6 +13,7 @@ use crate::{AccessProblem, FormatError, Identity, MAX_SHARDS, ObjectKey, Result,
 
 const PLAIN: Document = Document { format: "duramen-archive", oldest: 1, version: 1 };
 const ENCRYPTED: Document = Document { version: 2, ..PLAIN };
+const SECOND_ARCHIVE: Document = Document { version: 3, ..PLAIN };
 const CIPHER: &str = "cobblestone-256";
 
 /// The `archive.json` of an aborted copy. It takes the object's name, so that no concurrent run can finish the copy.
@@ -23,6 +26,15 @@ pub(crate) struct Descriptor {
     pub key_id: Option<KeyId>,
 }
 
+/// Why a location has `pending.json`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// An archive is moving here.
+    Move,
+    /// The location is a second archive, which follows its source.
+    Follow,
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Body {
@@ -33,6 +45,9 @@ pub(crate) struct Body {
     encryption: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_id: Option<KeyId>,
+    /// Set exactly in version 3. The checksum doesn't cover the version, so one flipped bit could otherwise make a copy a move.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    follows: bool,
 }
 
 impl Descriptor {
@@ -50,14 +65,14 @@ impl Descriptor {
         }
     }
 
-    pub(crate) async fn read_pending(store: &Store) -> Result<Option<Self>> {
-        store.read_document(&DocumentKey::Pending, MAX_DOCUMENT_BYTES, Self::decode).await
+    pub(crate) async fn read_pending_with_purpose(store: &Store) -> Result<Option<(Self, Purpose)>> {
+        store.read_document(&DocumentKey::Pending, MAX_DOCUMENT_BYTES, Self::decode_pending).await
     }
 
     /// Reads the descriptor of the archive, or else that of an unfinished copy.
     pub(crate) async fn read_any(store: &Store) -> Result<Option<Self>> {
         match Self::read(store).await? {
-            None => Self::read_pending(store).await,
+            None => Ok(Self::read_pending_with_purpose(store).await?.map(|(pending, _)| pending)),
             found => Ok(found),
         }
     }
@@ -72,21 +87,46 @@ impl Descriptor {
 
     pub(crate) fn body(&self) -> Body {
         let Self { identity: Identity { archive, shards, created }, key_id } = *self;
-        Body { archive, shards, created, encryption: key_id.map(|_| CIPHER.to_owned()), key_id }
+        Body {
+            archive,
+            shards,
+            created,
+            encryption: key_id.map(|_| CIPHER.to_owned()),
+            key_id,
+            follows: false,
+        }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         self.key_id.map_or(PLAIN, |_| ENCRYPTED).encode(&self.body())
     }
 
+    pub(crate) fn encode_pending(&self, purpose: Purpose) -> Bytes {
+        match purpose {
+            Purpose::Move => self.encode(),
+            Purpose::Follow => SECOND_ARCHIVE.encode(&Body { follows: true, ..self.body() }),
+        }
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let (version, Body { archive, shards, created, encryption, key_id }) =
-            ENCRYPTED.decode_versioned(bytes)?;
-        let is_encrypted = version == ENCRYPTED.version;
+        let (version, body) = ENCRYPTED.decode_versioned(bytes)?;
+        Self::from_body(body, version)
+    }
+
+    pub(crate) fn decode_pending(bytes: &[u8]) -> Result<(Self, Purpose), FormatError> {
+        let (version, body): (_, Body) = SECOND_ARCHIVE.decode_versioned(bytes)?;
+        let purpose = if body.follows { Purpose::Follow } else { Purpose::Move };
+        Ok((Self::from_body(body, version)?, purpose))
+    }
+
+    fn from_body(body: Body, version: u32) -> Result<Self, FormatError> {
+        let Body { archive, shards, created, encryption, key_id, follows } = body;
+        let is_copy = version == SECOND_ARCHIVE.version;
+        let is_encrypted = if is_copy { key_id.is_some() } else { version == ENCRYPTED.version };
         if is_encrypted && encryption.as_deref() != Some(CIPHER) {
             return Err(FormatError::NotSupported("an unknown encryption format"));
         }
-        if encryption.is_some() != is_encrypted || key_id.is_some() != is_encrypted {
+        if encryption.is_some() != is_encrypted || key_id.is_some() != is_encrypted || follows != is_copy {
             return Err(DecodeError::invalid(PLAIN.format, "its fields don't match its version").into());
         }
         if !(1..=MAX_SHARDS).contains(&shards) {

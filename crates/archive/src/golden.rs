@@ -201,6 +201,68 @@ fn abandonment_matches_its_golden_file() {
 }
 
 #[test]
+fn objects_of_a_second_archive_match_their_golden_files() {
+    use crate::descriptor::Purpose;
+    use crate::object_lock::{Extension, LockMode};
+    use crate::second_archive::{
+        BranchState, CopyState, Limit, LimitCause, Record, SecondArchiveReport, SourceError, SourceState,
+        Stall, StallCode,
+    };
+    let fix = |bytes: &mut Vec<u8>| fix_document_checksum(bytes);
+
+    let pending =
+        (Descriptor::decode(include_bytes!("../tests/golden/archive.json")).unwrap(), Purpose::Follow);
+    let encoded = pending.0.encode_pending(pending.1);
+    assert_golden_round_trip("pending-copy.json", &pending, &encoded, fix, |bytes| {
+        Descriptor::decode_pending(bytes)
+    });
+
+    let nonce = Uuid::from_bytes([7; 16]);
+    let seeding = Record::Seeding { written: CREATED, nonce };
+    assert_golden_round_trip("copy-seeding.json", &seeding, &seeding.encode(), fix, |bytes| {
+        Record::decode(bytes)
+    });
+
+    let stall =
+        Stall { code: StallCode::SourceContradicts, since: CREATED, message: "another history".to_owned() };
+    let branch = BranchState {
+        nonce: Some(nonce),
+        recovery_point: CREATED,
+        stall: Some(stall),
+        deleted_in_source: true,
+        deleted_in_copy: false,
+        replaced: false,
+    };
+    let error = SourceError { since: CREATED, message: "timed out".to_owned() };
+    let state = Record::State(CopyState {
+        written: CREATED,
+        source: SourceState { url: "s3://east/log".to_owned(), error: Some(error) },
+        limit: Limit { time: CREATED, cause: LimitCause::Hold(nonce) },
+        branches: [(BranchName::default(), branch)].into(),
+        waiting: 1,
+        restores: 2,
+    });
+    assert_golden_round_trip("copy-state.json", &state, &state.encode(), fix, |bytes| Record::decode(bytes));
+
+    let report = SecondArchiveReport {
+        written: CREATED,
+        url: "s3://west/log".to_owned(),
+        recovery_point: CREATED,
+        lag_seconds: 4,
+        problem: Some("stalled".to_owned()),
+        is_detached: false,
+    };
+    assert_golden_round_trip("copy-report.json", &report, &report.encode(), fix, |bytes| {
+        SecondArchiveReport::decode(bytes)
+    });
+
+    let run = Extension { time: CREATED, mode: LockMode::Compliance, period_seconds: 30 * 24 * 3600 };
+    assert_golden_round_trip("lock-extension.json", &run, &run.encode(), fix, |bytes| {
+        Extension::decode(bytes)
+    });
+}
+
+#[test]
 fn deletion_marker_and_drill_report_match_golden_files() {
     let marker = crate::DeletionMarker {
         branch: name("before"),

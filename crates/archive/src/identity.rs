@@ -7,7 +7,8 @@ use duramen_types::{ArchiveId, HybridTime, ShardId};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::descriptor::Descriptor;
+use crate::descriptor::{Descriptor, Purpose};
+use crate::second_archive::StateLog;
 use crate::{AccessProblem, Error, Listed, ObjectKey, Result, Store, paths};
 
 /// The maximum number of data shards in a cluster.
@@ -97,12 +98,25 @@ impl Identity {
     async fn read(store: &Store) -> Result<Option<Self>> {
         match Descriptor::read(store).await? {
             Some(found) => store.keyring().unlock(store, found).await.map(|()| Some(found.identity)),
-            None if Descriptor::read_pending(store).await?.is_some() => Err(AccessProblem::CopyUnfinished.error(
-                store,
-                "it is an unfinished copy; use the original archive, or run `duramen-archiver copy --finish`",
-            )),
-            None => Ok(None),
+            None => Box::pin(Self::read_pending(store)).await,
         }
+    }
+
+    /// Of all locations without `archive.json`, only an attached second archive has an identity.
+    async fn read_pending(store: &Store) -> Result<Option<Self>> {
+        let advice = match Descriptor::read_pending_with_purpose(store).await? {
+            None => return Ok(None),
+            Some((_, Purpose::Move)) => "run `duramen-archiver copy --finish`",
+            Some((pending, Purpose::Follow)) => {
+                store.keyring().unlock(store, pending).await?;
+                if store.opens_seed() || StateLog::read(store).await?.state.is_some() {
+                    return Ok(Some(pending.identity));
+                }
+                "let `duramen-archiver copy --follow` finish its initial transfer"
+            }
+        };
+        let reason = format!("it is an unfinished copy; use the original archive, or {advice}");
+        Err(AccessProblem::CopyUnfinished.error(store, reason))
     }
 
     /// Returns the `archive.json` of a plain archive.

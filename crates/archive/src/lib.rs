@@ -26,12 +26,16 @@ mod hold;
 mod identity;
 mod identity_rebuild;
 mod manifest;
+#[doc(hidden)]
+pub mod object_lock;
 mod owner;
 pub mod paths;
 mod random;
 mod relocation;
 mod retention_horizon;
 mod rewritten;
+#[doc(hidden)]
+pub mod second_archive;
 mod segment_presence;
 mod store;
 mod token_table;

@@ -7,6 +7,7 @@ use duramen_types::{BranchName, ClusterId, HybridTime};
 use serde::{Deserialize, Serialize};
 
 use crate::document::{Document, MAX_DOCUMENT_BYTES};
+use crate::second_archive::check_may_write;
 use crate::{Branch, Error, FormatError, ObjectKey, Result, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-owner", oldest: 1, version: 1 };
@@ -28,11 +29,13 @@ impl Owner {
     /// Claims `branch` for `cluster`. Succeeds if `cluster` already owns it.
     ///
     /// Fails with [`Error::Owned`] if another cluster owns the branch. Fails with [`Error::UnknownBranch`], without writing anything, if
-    /// the branch has no owner and does not exist.
+    /// the branch has no owner and does not exist. Fails for a copied branch of a second archive that is still attached.
     ///
     /// The caller must persist `cluster` before this call, so that it retries with the same id after a crash.
     pub async fn claim(store: &Store, branch: &BranchName, cluster: ClusterId) -> Result<Self> {
-        if let Some(owner) = Self::read(store, branch).await? {
+        let (allowed, owner) = futures::join!(check_may_write(store, branch), Self::read(store, branch));
+        allowed?;
+        if let Some(owner) = owner? {
             return owner.check(store, branch, cluster);
         }
         Branch::open(store, branch).await?;
@@ -54,6 +57,12 @@ impl Owner {
             Some(bytes) => Self::decode(&bytes).map(Some).map_err(|error| store.unreadable(&key, error)),
             None => Ok(None),
         }
+    }
+
+    /// Stores the owner of a source's branch in its second archive.
+    #[doc(hidden)]
+    pub async fn write_copy(&self, store: &Store, branch: &BranchName) -> Result<()> {
+        store.create(&ObjectKey::Owner(branch.clone()), self.encode()).await
     }
 
     fn check(self, store: &Store, branch: &BranchName, us: ClusterId) -> Result<Self> {

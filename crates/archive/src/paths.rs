@@ -5,7 +5,9 @@
 //! pending.json
 //! moved.json
 //! _aborts/{number:020}
+//! _copy/{number:020}
 //! _keys/{id}
+//! _locks/{number:020}
 //! branches/{branch}.json
 //! {branch}/owner.json
 //! {branch}/founded.json
@@ -22,6 +24,8 @@
 //! _floors/{number:020}
 //! holds/{id}-{deadline:020}.json
 //! verdicts/{time:020}-{id}.json
+//! verdicts/abandoned/{branch}/{successor}.json
+//! verdicts/copies/{name}/{number:020}.json
 //! verdicts/drills/{branch}/{number:020}.json
 //! verdicts/restores/{branch}/{number:020}.json
 //! verdicts/samples/{branch}/{number:020}.json
@@ -141,6 +145,15 @@ pub enum DocumentKey {
         branch: BranchName,
         number: u64,
     },
+    #[doc(hidden)]
+    CopyState(u64),
+    #[doc(hidden)]
+    CopyReport {
+        name: BranchName,
+        number: u64,
+    },
+    #[doc(hidden)]
+    LockExtension(u64),
 }
 
 impl DocumentKey {
@@ -149,6 +162,11 @@ impl DocumentKey {
         let parsed = match key.strip_suffix(".json").unwrap_or(key).split('/').collect::<Vec<_>>().as_slice()
         {
             ["_aborts", number] => Self::AbortLock(number.parse().ok()?),
+            ["_copy", number] => Self::CopyState(number.parse().ok()?),
+            ["_locks", number] => Self::LockExtension(number.parse().ok()?),
+            ["verdicts", "copies", name, number] => {
+                Self::CopyReport { name: BranchName::parse(name).ok()?, number: number.parse().ok()? }
+            }
             ["pending"] => Self::Pending,
             ["moved"] => Self::Relocation,
             ["_keys", id] => Self::Wrapping(id.parse().ok()?),
@@ -180,6 +198,9 @@ impl fmt::Display for DocumentKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AbortLock(number) => write!(f, "{ABORTS}{number:020}"),
+            Self::CopyState(number) => write!(f, "{COPY_STATES}{number:020}"),
+            Self::CopyReport { name, number } => write!(f, "{COPY_REPORTS}{name}/{number:020}.json"),
+            Self::LockExtension(number) => write!(f, "{LOCKS}{number:020}"),
             Self::Pending => f.write_str("pending.json"),
             Self::Relocation => f.write_str("moved.json"),
             Self::Wrapping(id) => write!(f, "{KEYS}{id}"),
@@ -215,6 +236,12 @@ pub(crate) fn restores_prefix(branch: &BranchName) -> String {
 pub const BRANCHES: &str = "branches/";
 /// The prefix of the records of the abort lock. It is not a valid branch name.
 pub(crate) const ABORTS: &str = "_aborts/";
+/// The prefix of the copy service's records. It is not a valid branch name.
+pub(crate) const COPY_STATES: &str = "_copy/";
+/// The prefix of the reports of all second archives.
+pub(crate) const COPY_REPORTS: &str = "verdicts/copies/";
+/// The prefix of the records of lock extensions. It is not a valid branch name.
+pub(crate) const LOCKS: &str = "_locks/";
 /// The prefix of all holds.
 pub const HOLDS: &str = "holds/";
 /// The prefix of all verification reports.
@@ -239,7 +266,7 @@ pub(crate) fn is_always_plain(path: &str) -> bool {
 
 /// Returns whether there are folders below `folder` that are named after branches.
 pub(crate) fn spans_branches(folder: &str) -> bool {
-    matches!(folder, "" | VERDICTS | ABANDONED | DRILLS | RESTORES | SAMPLES)
+    matches!(folder, "" | VERDICTS | ABANDONED | COPY_REPORTS | DRILLS | RESTORES | SAMPLES)
 }
 
 /// Returns the prefix of a branch's own objects. Its branch file, holds and verification reports are elsewhere.

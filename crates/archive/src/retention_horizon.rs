@@ -105,6 +105,14 @@ impl Floor {
         self.merging.as_ref().and_then(|merging| merging.erasure).unwrap_or_default()
     }
 
+    /// The time from which active branches are retained.
+    ///
+    /// A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
+    #[doc(hidden)]
+    pub fn effective_time(&self) -> HybridTime {
+        self.time.min(self.written.before(self.window())).max(self.erasure().before)
+    }
+
     /// Whether an `erase` command has written this horizon.
     pub fn is_hurried(&self) -> bool {
         self.erasure().hurried == self.number

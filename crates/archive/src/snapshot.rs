@@ -17,7 +17,7 @@ use bytes::Bytes;
 use duramen_state::ShardState;
 use duramen_types::{ArchiveId, BranchName, ChainValue, DecodeError, Hash, Index, Reader, ShardId, Writer};
 
-use crate::{ObjectKey, SnapshotRow};
+use crate::{Blocking, Error, MAX_PUT_BYTES, ObjectKey, SnapshotRow, Store};
 
 const FORMAT_NAME: &str = "snapshot";
 const MAGIC: &[u8; 8] = b"DURASNAP";
@@ -94,6 +94,32 @@ impl Snapshot {
             ));
         }
         Ok(Self { archive, branch, state })
+    }
+
+    /// Stores the snapshot, and returns its row. Fails with [`Error::Exists`] if its key has another state, and returns `None` if the
+    /// runtime is shutting down.
+    #[doc(hidden)]
+    pub async fn upload(self, store: &Store, blocking: Blocking) -> Option<crate::Result<SnapshotRow>> {
+        let key = self.key();
+        let encode = move || {
+            let bytes = self.encode();
+            (self.row(&bytes), bytes, self)
+        };
+        let (row, object, snapshot) = blocking.run(encode).await.ok()?;
+        let exists = match store.create(&key, object).await {
+            Err(exists @ Error::Exists(_)) => exists,
+            created => return Some(created.map(|()| row)),
+        };
+        // An earlier attempt wrote the snapshot but not its manifest. Another release may have compressed the same state differently.
+        let stored = match store.get(&key, MAX_PUT_BYTES).await {
+            Ok(stored) => stored,
+            Err(error) => return Some(Err(error)),
+        };
+        let compare = move || match Self::decode(&stored) {
+            Ok(found) if found == snapshot => Ok(snapshot.row(&stored)),
+            _ => Err(exists),
+        };
+        blocking.run(compare).await.ok()
     }
 
     /// The key under which the snapshot belongs.

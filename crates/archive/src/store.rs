@@ -26,8 +26,10 @@ mod location;
 mod open;
 mod options;
 mod overlay;
+mod profile;
 mod requests;
 mod response;
+pub(crate) mod retention;
 mod tls;
 mod walk;
 
@@ -87,6 +89,7 @@ struct Inner {
     /// `None` unless writes go to a remote store that was opened from a URL.
     create_only: Option<Arc<create_only::CreateOnlyCheck>>,
     ignores_floor: bool,
+    opens_seed: bool,
     /// The rewritten segments in which a read has failed. `None` if readers must not fall back to replaced objects.
     suspects: Option<Arc<Mutex<BTreeSet<SegmentId>>>>,
     /// `None` if the store was not opened from a URL.
@@ -202,6 +205,7 @@ impl Store {
             binding: None,
             create_only: None,
             ignores_floor: false,
+            opens_seed: false,
             suspects: Some(Arc::default()),
             location: None,
             keyring: Arc::new(Keyring::plain()),
@@ -281,6 +285,15 @@ impl Store {
 
     pub fn ignores_floor(&self) -> bool {
         self.inner.ignores_floor
+    }
+
+    /// Returns a handle to this store that opens a second archive before its initial transfer has finished, so that it can be verified.
+    pub(crate) fn opening_seed(&self) -> Self {
+        Self { inner: Arc::new(Inner { opens_seed: true, ..Inner::clone(&self.inner) }) }
+    }
+
+    pub(crate) fn opens_seed(&self) -> bool {
+        self.inner.opens_seed
     }
 
     /// Returns a handle to this store whose readers fail at an unusable base or rewritten segment, instead of reading the objects that it

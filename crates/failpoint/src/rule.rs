@@ -26,6 +26,26 @@ pub enum Rule {
     SettlePast,
     /// A restore whose shards end at different times looks for incomplete commits.
     CutOffCommits,
+    /// The copy service verifies every byte of a segment before it stores it.
+    CopyVerifies,
+    /// The copy service rejects an entry that is earlier than the copy's closed timestamp.
+    CopyBackdated,
+    /// The copy service stores a closed timestamp only after its entries.
+    CopyClosedLast,
+    /// The copy service creates a branch only if the copy has its history.
+    CopyParentFirst,
+    /// The copy service copies a restore branch only if the replaced branch came from the source.
+    CopyOwnTarget,
+    /// Nothing else writes a copied branch while the copy is attached.
+    CopyAttached,
+    /// A copy's retention window counts from an entry's arrival.
+    CopyArrival,
+    /// A copy's horizon never passes its limit.
+    CopyLimit,
+    /// The source's holds lower that limit.
+    CopyLimitHolds,
+    /// Only a complete pass raises that limit.
+    CopyLimitComplete,
 }
 
 impl Rule {
@@ -41,6 +61,16 @@ impl Rule {
             Self::ConfirmHorizon => "rule.confirm_horizon",
             Self::SettlePast => "rule.settle_past",
             Self::CutOffCommits => "rule.cut_off_commits",
+            Self::CopyVerifies => "rule.copy_verifies",
+            Self::CopyBackdated => "rule.copy_backdated",
+            Self::CopyClosedLast => "rule.copy_closed_last",
+            Self::CopyParentFirst => "rule.copy_parent_first",
+            Self::CopyOwnTarget => "rule.copy_own_target",
+            Self::CopyAttached => "rule.copy_attached",
+            Self::CopyArrival => "rule.copy_arrival",
+            Self::CopyLimit => "rule.copy_limit",
+            Self::CopyLimitHolds => "rule.copy_limit_holds",
+            Self::CopyLimitComplete => "rule.copy_limit_complete",
         }
     }
 

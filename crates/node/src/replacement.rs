@@ -8,12 +8,13 @@ use std::time::Duration;
 use duramen_api::{Code, Error, Result};
 use duramen_archive::cluster_restore::Replacement;
 use duramen_archive::{Branch, BranchView, Store, for_shards};
+use duramen_shards::archiving::is_own_branch;
 use duramen_shards::local::LocalNode;
 use duramen_shards::shell::quoted;
 use duramen_streams::access_control::{Access, Entry};
 use duramen_text::when;
 use duramen_types::{BranchName, FeatureLevel};
-use duramen_wal::datadir::{DataDir, ReplacedFiles};
+use duramen_wal::datadir::{DataDir, NodeDescription, ReplacedFiles};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -40,6 +41,16 @@ pub(crate) fn reason_to_stay(follows_restores: bool, pinned: FeatureLevel) -> Op
     } else {
         None
     }
+}
+
+/// The restore that replaces the node's branch. One that replaces another site's branch of the same name doesn't count.
+pub(crate) async fn replacement_of(
+    store: &Store,
+    branch: &BranchName,
+    node: &NodeDescription,
+) -> duramen_archive::Result<Option<Branch>> {
+    let Some(restore) = Replacement::of(store, branch).await?.branch() else { return Ok(None) };
+    Ok(is_own_branch(store, branch, node.cluster, node.cut).await?.then_some(restore))
 }
 
 /// The command that restores the latest state of the cluster whose nodes have this `archive.branch`. Unlike `--branch`, the variable
@@ -114,7 +125,9 @@ impl ReplacementWatch {
         if self.leaving_for().is_some() {
             return Ok(());
         }
-        let Some(restore) = Replacement::of(archive.store(), archive.branch()).await?.branch() else {
+        let Some(restore) =
+            replacement_of(archive.store(), archive.branch(), &self.local.description).await?
+        else {
             self.standing.send_if_modified(|standing| {
                 std::mem::replace(standing, Standing::Current) != Standing::Current
             });

@@ -1,5 +1,6 @@
 //! Starts a node: opens its storage, recovers its shards, and hands them to [`wiring`].
 
+mod attached_copy;
 mod binding;
 mod error;
 mod founding;
@@ -243,8 +244,8 @@ fn start<'a>(
                 blocking,
                 room: Arc::clone(&disk_space),
             };
-            ArchiveTask::spawn(
-                binding.store,
+            ArchiveTask::spawn_restored(
+                (binding.store, description.cut),
                 entered,
                 settings,
                 wal.clone(),

@@ -1,5 +1,6 @@
 //! Creates a branch at a restore position of another branch. This takes a few requests per shard and one PUT, and copies no data.
 
+use duramen_archive::second_archive::check_not_attached;
 use duramen_archive::{Branch, BranchView, Cut, DeletionMarker, Store};
 use duramen_failpoint::Point;
 use duramen_types::{BranchName, FeatureLevel};
@@ -10,6 +11,10 @@ use crate::continuation::name;
 use crate::expiry::{self, HoldGuard};
 use crate::transactions::Cutoff;
 use crate::{Error, Plan, Result, Target, plan};
+
+/// What to do instead of creating a branch with a default name in an attached copy. The source's tools would choose the same name.
+pub(crate) const NAME_ADVICE: &str = "to fail over, run `duramen-restore cluster`. For a rehearsal, use --copy, or give the new branch a name \
+     that begins with `copy-`";
 
 /// Options for [`branch()`].
 #[derive(Debug, Clone)]
@@ -158,6 +163,7 @@ async fn choose_name(
     if let Some(name) = name {
         return Ok(name.clone());
     }
+    check_not_attached(store, NAME_ADVICE).await?;
     let mut number = 1_u32;
     loop {
         let is_copy = false;

@@ -3,6 +3,7 @@
 
 mod carried;
 mod committed;
+mod failover;
 mod liveness;
 mod position;
 mod rebuilt;
@@ -22,6 +23,7 @@ use duramen_types::{BranchName, FeatureLevel, HybridTime, ShardId, StreamName, l
 use serde::Serialize;
 
 pub use self::committed::{ClusterOutcome, CommittedRestore};
+pub use self::failover::failover_from;
 use self::liveness::LastSign;
 pub use self::liveness::QUIET_PERIOD;
 use self::position::Unfinished;

@@ -19,6 +19,7 @@ mod rewritten;
 use std::path::Path;
 use std::sync::Arc;
 
+use duramen_archive::second_archive::check_not_attached;
 use duramen_archive::{Blocking, Branch, BranchView, Identity, Owner, Store};
 use duramen_failpoint::Point;
 use duramen_text::when;
@@ -351,6 +352,9 @@ async fn choose(
 pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions) -> Result<Details> {
     let store = view.store();
     let parent = &view.branch().name;
+    if options.branch.is_none() && !options.copy {
+        check_not_attached(store, branch::NAME_ADVICE).await?;
+    }
     let branch = match &options.branch {
         Some(name) => name.clone(),
         // Nothing is archived yet, so the restore position has no time.

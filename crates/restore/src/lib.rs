@@ -10,6 +10,8 @@ mod clock_jump;
 pub mod cluster;
 mod content;
 mod continuation;
+#[doc(hidden)]
+pub mod copy_service;
 mod deletion;
 mod drill;
 mod error;

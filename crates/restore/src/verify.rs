@@ -14,7 +14,7 @@ mod global_objects;
 mod identity;
 mod lost_branch;
 mod newest;
-mod replay;
+pub(crate) mod replay;
 mod shard;
 
 use std::collections::{BTreeMap, BTreeSet};

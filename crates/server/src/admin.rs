@@ -188,11 +188,12 @@ struct ArchiveOverview {
     #[serde(flatten)]
     status: ArchiveStatus,
     maintenance: duramen_api::Maintenance,
+    second_archives: Vec<duramen_api::SecondArchive>,
 }
 
 async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveOverview>, HttpError> {
     let (status, maintenance) = tokio::try_join!(guard.archive_status(), guard.archive_maintenance())?;
-    Ok(Json(ArchiveOverview { status, maintenance }))
+    Ok(Json(ArchiveOverview { status, maintenance, second_archives: guard.second_archives()? }))
 }
 
 async fn archive_recovery(Extension(guard): Extension<Guard>) -> Result<Json<Recovery>, HttpError> {

@@ -21,6 +21,7 @@ mod lost_periods;
 mod lost_policy;
 mod maintenance;
 mod moved;
+mod namesake;
 mod open;
 mod probe;
 mod read_damage;
@@ -51,7 +52,7 @@ use duramen_replication::time::HybridClock;
 use duramen_state::ShardState;
 use duramen_telemetry::Metrics;
 use duramen_tiering::ShardArchiver;
-use duramen_types::{ArchiveId, BranchName, ClusterId, Index, NodeId, ShardId};
+use duramen_types::{ArchiveId, BranchName, ClusterId, HybridTime, Index, NodeId, ShardId};
 use duramen_wal::{Disk, Wal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,8 @@ pub use cold::ReadPurpose;
 pub use cold_shard::ColdShard;
 pub use context::archive_error;
 pub use downtime::ArchivedDowntime;
+#[doc(hidden)]
+pub use namesake::{check_not_namesake, is_own_branch};
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
 pub use restored::{Folders, open_restored};
 pub(crate) use status::ArchiveProgress;
@@ -214,6 +217,20 @@ impl ArchiveTask {
         clock: Arc<HybridClock>,
         metrics: Arc<Metrics>,
     ) -> Self {
+        Self::spawn_restored((store, None), entered, settings, wal, shards, clock, metrics)
+    }
+
+    /// Like [`Self::spawn`]. The store comes with the `cut` in the node's `node.json`, which tells its branch from a namesake there.
+    #[doc(hidden)]
+    pub fn spawn_restored(
+        (store, cut): (Store, Option<HybridTime>),
+        entered: Option<Entered>,
+        settings: Settings,
+        wal: Wal,
+        shards: Vec<Arc<Shard>>,
+        clock: Arc<HybridClock>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let data_shards = shards.iter().map(|shard| shard.id.get()).max().unwrap_or(0);
         let shards = ShardMap::new(settings.cluster, settings.node.into(), data_shards, shards);
         let key = Arc::new(KeyMonitor::new(&store, &settings));
@@ -227,6 +244,7 @@ impl ArchiveTask {
             read_damage: read_damage::ReadDamage::load(&settings, clock.wall().now()),
             store,
             settings,
+            cut,
             wal,
             shards,
             errors: errors::Errors::new(Arc::clone(&clock)),

@@ -40,6 +40,7 @@ const PEER: (&str, &str) = ("peer", "the peer's node number");
 
 const API: (&str, &str) = ("api", "the name of the Kafka API, such as `Produce`");
 
+const COPY: (&str, &str) = ("copy", "the name that the copy service was given with `--report`");
 const MIRROR: (&str, &str) = ("mirror", "the mirror's name");
 const GROUP: (&str, &str) = ("group", "the consumer group's id");
 
@@ -296,6 +297,13 @@ metrics! {
     DRILL_WRITABLE = "duramen_drill_writable_seconds", MetricType::Gauge, "seconds", [],
         "Recovery time in the branch's last sample drill that passed: from the plan of a cluster restore until every shard \
          accepted an append. It is 0 if there was none.";
+    SECOND_ARCHIVE_REPORTED = "duramen_second_archive_report_timestamp_seconds", MetricType::Gauge, "seconds", [COPY],
+        "Time of a second archive's last report, as a Unix timestamp. Its service reports hourly, and the node reads the reports on \
+         `archive.snapshot_schedule`.";
+    SECOND_ARCHIVE_LAG = "duramen_second_archive_lag_seconds", MetricType::Gauge, "seconds", [COPY],
+        "How far the second archive was behind at that time.";
+    SECOND_ARCHIVE_FAILING = "duramen_second_archive_failing", MetricType::Gauge, "", [COPY],
+        "1 if that report names a problem or is more than three hours old, otherwise 0.";
     ARCHIVE_RESTORED = "duramen_archive_restored_timestamp_seconds", MetricType::Gauge, "seconds", [],
         "Time at which a cluster restore created the node's branch, as a Unix timestamp. It is 0 on any other branch.";
     ARCHIVE_ENCRYPTED = "duramen_archive_encrypted", MetricType::Gauge, "", [],

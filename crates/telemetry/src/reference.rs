@@ -43,6 +43,26 @@ it is the time since the table was last current. |
 | `duramen_table_file_bytes` | gauge | bytes |  | The size of the file and its WAL. |
 ";
 
+/// `duramen-archiver` serves these metrics. A system test compares them with this list.
+const COPY_METRICS: &str = "
+## Copy services
+
+The service of a [second archive](../operations/second-archive.md) has its own `/metrics`. For the copy, it also has the nodes' metrics on the
+retention horizon, maintenance, verifications and drills, which it refreshes every five minutes.
+
+| Metric | Type | Unit | Labels | Description |
+| --- | --- | --- | --- | --- |
+| `duramen_copy_recovery_point_timestamp_seconds` | gauge | seconds | `branch` | The latest time to which the copy can restore the branch, as a \
+Unix timestamp. It is absent during the initial transfer and for replaced branches, and stands still while the source is idle. |
+| `duramen_copy_lag_seconds` | gauge | seconds |  | The time since the last complete pass began, or else since the process started. |
+| `duramen_copy_bytes_total` | counter | bytes |  | The bytes that this process has copied. |
+| `duramen_copy_restores_total` | counter |  |  | The cluster restores that were copied after the initial transfer. The total survives restarts. |
+| `duramen_copy_lock_extension_timestamp_seconds` | gauge | seconds |  | When `expire --extend-locks` last completed, as a Unix timestamp. \
+It is 0 if it never has. |
+| `duramen_copy_branches` | gauge |  | `state`: `following`, `waiting`, `stalled`, `deletion_differs` or `deleted` | The source's branches, \
+without those whose names begin with `copy-`. |
+";
+
 const CLOUDWATCH_INTRODUCTION: &str = "
 ## CloudWatch
 
@@ -80,6 +100,7 @@ pub fn metrics_reference() -> String {
         .expect("writing to a String can't fail");
     }
     page.push_str(TABLE_METRICS);
+    page.push_str(COPY_METRICS);
     page.push_str(CLOUDWATCH_INTRODUCTION);
     for metric in cloudwatch::ALL {
         let scope = match metric.scope {

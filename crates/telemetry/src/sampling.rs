@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use duramen_api::SecondArchive;
 use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
 
@@ -108,6 +109,7 @@ pub struct Observed {
     /// The latest view of the cluster, and the first nonzero sum of terms, from which elections are counted.
     cluster: Mutex<Option<(ClusterUse, u64)>>,
     peer_addresses: Mutex<BTreeMap<u64, String>>,
+    second_archives: Mutex<Vec<SecondArchive>>,
     pub placement: PlacementMetrics,
 }
 
@@ -166,6 +168,7 @@ impl Observed {
             cursors: Mutex::default(),
             cluster: Mutex::default(),
             peer_addresses: Mutex::default(),
+            second_archives: Mutex::default(),
             placement: PlacementMetrics::default(),
             registry,
         }
@@ -207,7 +210,31 @@ impl Observed {
         exposition::write(text, names::CURSOR_LAG, series);
         self.write_cluster(text);
         self.write_peer_addresses(text);
+        self.write_second_archives(text);
         self.placement.write(text);
+    }
+
+    #[doc(hidden)]
+    pub fn second_archives(&self, reports: Vec<SecondArchive>) {
+        *self.second_archives.lock() = reports;
+    }
+
+    fn write_second_archives(&self, text: &mut String) {
+        let reports = self.second_archives.lock();
+        let series = |value: fn(&SecondArchive) -> f64| {
+            reports.iter().map(move |report| (vec![report.name.as_str()], value(report)))
+        };
+        exposition::write(
+            text,
+            names::SECOND_ARCHIVE_REPORTED,
+            series(|report| float(report.reported) / 1e6),
+        );
+        exposition::write(text, names::SECOND_ARCHIVE_LAG, series(|report| float(report.lag_seconds)));
+        exposition::write(
+            text,
+            names::SECOND_ARCHIVE_FAILING,
+            series(|report| f64::from(report.overdue || report.problem.is_some())),
+        );
     }
 
     /// Sets this node's view of its cluster. A single node never calls it, and so has no cluster series.

@@ -5,6 +5,7 @@
 //! segments in expiry notes, and delete the segments that were noted a week ago. A run can be killed at any point, because each step
 //! depends only on durable state.
 
+mod attached_copy;
 mod deletion;
 mod horizon;
 mod inventory;
@@ -22,6 +23,9 @@ use duramen_failpoint::Rule;
 use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::TryStreamExt as _;
 
+pub(crate) use self::attached_copy::AttachedCopy;
+#[doc(hidden)]
+pub use self::attached_copy::HeldBack;
 pub(crate) use self::deletion::{DELETES_PER_BATCH, Rejected, delete_all};
 pub(crate) use self::horizon::first_without_window;
 pub(crate) use self::inventory::Inventory;
@@ -125,6 +129,7 @@ pub(crate) struct Expiry {
     pub report: Report,
     pub floor: Floor,
     pub was_hosted: bool,
+    pub held_back: Option<HeldBack>,
     /// Every hold, branch and instant restore that existed when `floor` was written.
     pub inventory: Inventory,
     pub rejected: Option<Rejected>,
@@ -162,8 +167,11 @@ pub(crate) async fn run(
         check_never_merged(store).await?;
     }
     let lost = AcceptedLosses::new(store, last.as_ref(), options.lost).await?;
+    // Read before the branches, which then have everything that the limit allows for.
+    let copy = AttachedCopy::read(store).await?;
     let mut inventory = Inventory::take(store, last.as_ref(), lost).await?;
-    let mut floor = horizon::next(store, last.as_ref(), &inventory, options, trigger, erase).await?;
+    let mut floor =
+        horizon::next(store, last.as_ref(), &inventory, options, trigger, erase, copy.as_ref()).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
     if last.is_none() && survey.has_expired {
         replace_lost_horizons(&mut floor, &survey)?;
@@ -200,6 +208,7 @@ pub(crate) async fn run(
     }
     Ok(Expiry {
         report: Report::of(survey, floor.clone(), last.as_ref(), options),
+        held_back: copy.and_then(|copy| copy.long_delay(&floor)),
         floor,
         was_hosted,
         inventory,

@@ -91,8 +91,9 @@ pub fn maintain_and_erase<'a>(
 ) -> BoxFuture<'a, Result<MaintenanceReport>> {
     Box::pin(async move {
         let expiry = Box::pin(expiry::run(store, options, trigger, erase)).await?;
+        let copy_limit = expiry.held_back.clone();
         let Some(merging) = &expiry.floor.merging else {
-            return Ok(MaintenanceReport { expiry: expiry.into_report()?, merging: None });
+            return Ok(MaintenanceReport { expiry: expiry.into_report()?, merging: None, copy_limit });
         };
         let mut report = MergeReport {
             hosted: merging.hosted,
@@ -139,7 +140,7 @@ pub fn maintain_and_erase<'a>(
         } else {
             report.stored = store.usage().await?;
         }
-        Ok(MaintenanceReport { expiry: expiry.report, merging: Some(report) })
+        Ok(MaintenanceReport { expiry: expiry.report, merging: Some(report), copy_limit })
     })
 }
 

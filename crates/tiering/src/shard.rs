@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{
-    Blocking, BranchView, Committer, Edit, History, MAX_PUT_BYTES, ManifestLog, ObjectKey, Owner,
-    SegmentIdentity, SegmentObject, SegmentRow, Snapshot,
+    Blocking, BranchView, Committer, Edit, History, ManifestLog, ObjectKey, Owner, SegmentIdentity,
+    SegmentObject, SegmentRow, Snapshot,
 };
 use duramen_failpoint::Point;
 use duramen_state::ShardState;
 use duramen_types::{ArchiveId, Compression, FeatureLevel, Index, ManifestNumber, SegmentId, ShardId};
 use duramen_wal::Wal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
 use crate::build::{BuiltSegment, SegmentSpec, build};
@@ -346,26 +346,10 @@ impl ShardArchiver {
             state: ShardState::clone(&self.boundary),
         };
         self.check_store().await.map_err(archive)?;
-        let cancelled = |error: JoinError| Error::Cancelled { shard, reason: error.to_string() };
-        let key = snapshot.key();
-        let blocking = self.settings.blocking;
-        let encode = move || {
-            let bytes = snapshot.encode();
-            (snapshot.row(&bytes), bytes, snapshot)
-        };
-        let (mut row, object, snapshot) = blocking.run(encode).await.map_err(cancelled)?;
-        match self.log.store().create(&key, object).await {
-            // An earlier attempt wrote the snapshot but not its manifest. Another release may have compressed the same state differently.
-            Err(exists @ duramen_archive::Error::Exists(_)) => {
-                let there = self.log.store().get(&key, MAX_PUT_BYTES).await.map_err(archive)?;
-                let compare = move || {
-                    let same = Snapshot::decode(&there).is_ok_and(|found| found == snapshot);
-                    same.then(|| snapshot.row(&there))
-                };
-                row = blocking.run(compare).await.map_err(cancelled)?.ok_or_else(|| archive(exists))?;
-            }
-            created => created.map_err(archive)?,
-        }
+        let uploaded = snapshot.upload(self.log.store(), self.settings.blocking).await;
+        let cancelled =
+            || Error::Cancelled { shard, reason: "encoding a snapshot was interrupted".to_owned() };
+        let row = uploaded.ok_or_else(cancelled)?.map_err(archive)?;
         duramen_failpoint::reached(Point::SnapshotCreated);
         let bytes = row.bytes;
         let edit = Edit { rows: Vec::new(), snapshots: vec![row] };

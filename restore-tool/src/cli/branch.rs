@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
+use duramen_archive::second_archive::{CopyState, attached};
 use duramen_archive::{Branch, Owner, Store};
 use duramen_restore::{
     BranchOptions, DeletedBranch, DeletionError, DeletionPlan, Listing, deleted_branch, undelete_branch,
@@ -184,8 +185,12 @@ pub(super) async fn list(store: &Store, common: &CommonArgs, verbosity: Verbosit
         #[serde(flatten)]
         listing: Listing,
         deleted: Vec<DeletedBranch>,
+        /// Present in a second archive that still follows its source.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        copy: Option<CopyState>,
     }
-    let mut report = Report { listing: duramen_restore::list(store).await?, deleted: Vec::new() };
+    let listing = duramen_restore::list(store).await?;
+    let mut report = Report { listing, deleted: Vec::new(), copy: attached(store).await? };
     for branch in &mut report.listing.branches {
         match deleted_branch(store, &branch.name).await {
             Ok(deleted) => report.deleted.extend(deleted),
@@ -193,7 +198,11 @@ pub(super) async fn list(store: &Store, common: &CommonArgs, verbosity: Verbosit
             Err(error) => branch.problems.push(error.to_string()),
         }
     }
-    print::show(common, &report, || print::listing(&report.listing, &report.deleted, verbosity))?;
+    print::show(common, &report, || {
+        let copy =
+            report.copy.as_ref().map(|state| format!("copy of {}\n", state.summary(store.clock().now())));
+        copy.unwrap_or_default() + &print::listing(&report.listing, &report.deleted, verbosity)
+    })?;
     Ok(CommandOutcome::Done)
 }
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use duramen_archive::Store;
 use duramen_archive::cluster_restore::{RestoreReport, RestoreStage, current_branch};
+use duramen_archive::second_archive::{self, CopyState};
 use duramen_restore::cluster::{
     ClusterError, ClusterHold, ClusterOptions, ClusterOutcome, ClusterPlan, ClusterSummary, CommittedRestore,
-    DEFAULT_SCHEMA_TOPIC, QUIET_PERIOD, StayingWrites, kept_time,
+    DEFAULT_SCHEMA_TOPIC, QUIET_PERIOD, StayingWrites, failover_from, kept_time,
 };
 use duramen_restore::{Target, meant_without_last_record};
 use duramen_text::when;
@@ -83,6 +84,10 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: ClusterArgs, n
     if target.is_latest() && args.replacing.is_some() {
         target = kept_time(store, &args.on.branch).await?.unwrap_or(target);
     }
+    // A branch that only the source has deleted can mislead the choice below.
+    for problem in second_archive::attached(store).await?.iter().flat_map(CopyState::problems) {
+        eprintln!("warning: {problem}");
+    }
     let current = match (args.on.source, &args.replacing) {
         (BranchSource::Flag, Some(replaced)) => replaced.clone(),
         (BranchSource::Flag, None) => meant_without_last_record(store, &args.on.branch).await?.branch,
@@ -102,9 +107,12 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: ClusterArgs, n
         creator: creator(),
         dry_run: args.dry_run,
     };
+    let failover = failover_from(store, &current).await?;
     let repeat = RepeatedOptions::new(common, &args);
     let mut repeated = CommittedRestore::repeated(store, &current, &options).await?;
+    // A failover isn't finished before the copy is detached, even if waiting nodes have finished its restore.
     if let Some(finished) = &repeated
+        && failover.is_none()
         && finished.is_finished().await?
     {
         // The cluster may have been lost again since, so this never ends with exit code 0.
@@ -123,7 +131,8 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: ClusterArgs, n
         }
         None => {
             let mut hold = ClusterHold::default();
-            let committed = plan_and_commit(store, common, &args, &current, options, &mut hold).await;
+            let committed =
+                plan_and_commit(store, common, &args, &current, options, failover.as_ref(), &mut hold).await;
             hold.release().await;
             match committed? {
                 Some((restore, summary)) => (restore, Some(summary)),
@@ -132,6 +141,9 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: ClusterArgs, n
         }
     };
     let name = &restore.branch().name;
+    if failover.is_some() {
+        detach(store, common, name).await?;
+    }
     let start = Instant::now();
     let same_time = match target {
         Target::Time(time) => format!(", with --as-of {}", when::format(time)),
@@ -152,6 +164,7 @@ pub(super) async fn run(store: &Store, common: &CommonArgs, args: ClusterArgs, n
     let outcome = restore.outcome(&target).await?.ok_or_else(not_writable)?;
     let report = json!({
         "branch": name, "dry_run": false, "summary": summary, "writable_after_ms": took.as_millis(), "outcome": outcome,
+        "copy": failover,
     });
     print::show(common, &report, || {
         format!("writable after {:.1} s; {}", took.as_secs_f64(), describe_outcome(&outcome, &repeat))
@@ -166,22 +179,26 @@ async fn plan_and_commit(
     args: &ClusterArgs,
     current: &BranchName,
     options: ClusterOptions,
+    failover: Option<&CopyState>,
     hold: &mut ClusterHold,
 ) -> Result<Option<(CommittedRestore, ClusterSummary)>> {
     let plan = ClusterPlan::new(store, current, options, hold).await.map_err(failure)?;
     let summary = &plan.summary;
     topics::check(store, &summary.plan).await;
+    let failover_lines =
+        failover.map(|state| describe_failover(state, store.clock().now())).unwrap_or_default();
+    let description = failover_lines + &describe_plan(summary, failover.is_some());
     if args.dry_run {
-        let report = json!({ "branch": summary.branch, "dry_run": true, "summary": summary });
+        let report =
+            json!({ "branch": summary.branch, "dry_run": true, "summary": summary, "copy": failover });
         print::show(common, &report, || {
             format!(
-                "{}nothing was changed (dry run), so the permission to restore was not tested\n",
-                describe_plan(summary)
+                "{description}nothing was changed (dry run), so the permission to restore was not tested\n"
             )
         })?;
         return Ok(None);
     }
-    say(common, &describe_plan(summary))?;
+    say(common, &description)?;
     if args.confirm.is_none() {
         let advice = format!("nothing was changed; to replace branch {current}, add --confirm {current}");
         if prompt::ask("Type the name of the branch to replace: ", advice)? != current.as_str() {
@@ -300,7 +317,24 @@ fn describe_aborted(transactions: u64) -> String {
     )
 }
 
-fn describe_plan(summary: &ClusterSummary) -> String {
+/// Call this only once `restore` is committed, so that no waiting node ever starts on a copied branch.
+async fn detach(store: &Store, common: &CommonArgs, restore: &BranchName) -> Result<()> {
+    second_archive::detach(store).await.map_err(|error| {
+        CommandError::Unfinished(format!(
+            "{restore} is committed, but the copy is not detached; run the same command again: {error}"
+        ))
+    })?;
+    say(common, &format!("detached {}\n", store.url()))
+}
+
+fn describe_failover(state: &CopyState, now: HybridTime) -> String {
+    let mut text = String::new();
+    line!(text, "copy         of {}", state.summary(now));
+    line!(text, "detaches     this copy permanently; the first site won't notice, so keep it stopped");
+    text
+}
+
+fn describe_plan(summary: &ClusterSummary, is_failover: bool) -> String {
     let ClusterSummary { replaces, plan, .. } = summary;
     let mut text = String::new();
     line!(text, "restores     {} at {}", plan.branch, plan.at);
@@ -308,6 +342,8 @@ fn describe_plan(summary: &ClusterSummary) -> String {
     let ago = ago.map(|ago| format!(" (last write {ago} ago)")).unwrap_or_default();
     if summary.replaces_unfinished {
         line!(text, "replaces     {replaces}, an unfinished restore, whose target no longer applies");
+    } else if is_failover {
+        line!(text, "replaces     {replaces} in this copy{ago}");
     } else if !summary.running_nodes_follow {
         line!(
             text,
@@ -318,11 +354,8 @@ fn describe_plan(summary: &ClusterSummary) -> String {
     } else {
         line!(text, "replaces     {replaces}, which shows no sign of life{ago}; any idle nodes will restart");
     }
-    line!(
-        text,
-        "leaves       {} on the old branch, and any that arrive before its nodes stop",
-        describe_writes(summary.leaves)
-    );
+    let unknown = if is_failover { "have missed the copy" } else { "arrive before its nodes stop" };
+    line!(text, "leaves       {} on the old branch, and any that {unknown}", describe_writes(summary.leaves));
     if summary.aborted_transactions > 0 {
         line!(text, "aborts       {}", describe_aborted(summary.aborted_transactions));
     }
@@ -339,7 +372,7 @@ fn describe_plan(summary: &ClusterSummary) -> String {
     if is_latest || summary.schemas.is_none() {
         line!(text, "note         if you use a schema registry, restart it and its clients afterwards");
     }
-    if is_latest {
+    if is_latest && !is_failover {
         line!(
             text,
             "note         if a disk has survived, use `duramen-restore salvage` instead, which also keeps unarchived records"

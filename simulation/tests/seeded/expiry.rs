@@ -16,6 +16,8 @@ use anyhow::{Context as _, Result};
 use duramen_simulation::World;
 
 use self::deployment::Deployment;
+pub use self::deployment::{export, stop};
+pub use self::model::{DAY, Values};
 use crate::{runner, seeds, support};
 
 pub fn run() -> Result<()> {

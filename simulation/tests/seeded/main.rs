@@ -15,6 +15,7 @@ mod placement;
 mod power_cuts;
 mod rules;
 mod runner;
+mod second_archive;
 mod seeds;
 mod store_faults;
 mod support;
@@ -29,7 +30,7 @@ use duramen_types::{Clock as _, SystemClock};
 type Suite = (&'static str, fn() -> Result<()>);
 
 /// The suites that use one core come first, so that none of them runs alone at the end.
-const SUITES: [Suite; 15] = [
+const SUITES: [Suite; 16] = [
     ("corrupt_copies", corrupt_copies::run),
     ("corrupt_disk", corrupt_disk::run),
     ("store_faults", store_faults::run),
@@ -43,6 +44,7 @@ const SUITES: [Suite; 15] = [
     ("expiry", expiry::run),
     ("merging", expiry::merging::run),
     ("references", expiry::references::run),
+    ("second_archive", second_archive::run),
     ("histories", histories::run),
     ("clusters", clusters::run),
 ];

@@ -15,6 +15,7 @@ mod lost_keys;
 mod possibly_lost;
 mod restores;
 mod salvage;
+mod second_archive;
 mod stream_restores;
 mod tokens;
 mod upkeep;

@@ -4,7 +4,7 @@ use duramen_types::FeatureLevel;
 
 use super::fence::ShardEnd;
 use super::{CopyError, Result};
-use crate::descriptor::Descriptor;
+use crate::descriptor::{Descriptor, Purpose};
 use crate::encryption::{check_key, is_inside};
 use crate::identity::first_foreign_object;
 use crate::paths::DocumentKey;
@@ -38,12 +38,25 @@ pub(super) async fn check_present(destination: &Store) -> Result<()> {
     Err(CopyError::Vanished)
 }
 
+/// Keeps a move away from a second archive. A forged `moved.json` in the source could otherwise make it look like the move's destination.
+pub(super) async fn check_not_second_archive(destination: &Store) -> Result<()> {
+    match Descriptor::read_pending_with_purpose(destination).await? {
+        Some((_, Purpose::Follow)) => Err(CopyError::SecondArchive),
+        _ => Ok(()),
+    }
+}
+
 /// Checks that a copy can begin or continue, and returns whether it has begun. Nothing is written.
-pub(super) async fn inspect(destination: &Store, identity: Identity, ends: &[ShardEnd]) -> Result<bool> {
+pub(super) async fn inspect(
+    destination: &Store,
+    identity: Identity,
+    purpose: Purpose,
+    ends: &[ShardEnd],
+) -> Result<bool> {
     // Listed first, because a concurrent run writes `pending.json` before any object that would count as foreign.
     let foreign = first_foreign_object(destination).await?;
-    match (Descriptor::read_pending(destination).await?, foreign) {
-        (Some(pending), _) if pending.identity == identity => {
+    match (Descriptor::read_pending_with_purpose(destination).await?, foreign) {
+        (Some((pending, begun_for)), _) if (pending.identity, begun_for) == (identity, purpose) => {
             let is_encrypted = pending.key_id.is_some();
             if is_encrypted != destination.key().is_some() {
                 return Err(CopyError::OtherEncryption { is_encrypted });
@@ -66,15 +79,20 @@ pub(super) async fn inspect(destination: &Store, identity: Identity, ends: &[Sha
 }
 
 /// Creates `pending.json` unless it exists. It gives concurrent runs one archive key, and keeps nodes from creating an archive there.
-pub(super) async fn prepare(destination: &Store, identity: Identity, ends: &[ShardEnd]) -> Result<()> {
-    while !inspect(destination, identity, ends).await? {
+pub(super) async fn prepare(
+    destination: &Store,
+    identity: Identity,
+    purpose: Purpose,
+    ends: &[ShardEnd],
+) -> Result<()> {
+    while !inspect(destination, identity, purpose, ends).await? {
         for probe in destination.check().await.probes {
             if let ProbeOutcome::Failed(reason) = probe.outcome {
                 return Err(CopyError::Unsuitable { probe: probe.name, reason });
             }
         }
         let descriptor = destination.keyring().describe_new(destination, identity).await?;
-        destination.ensure_document(&DocumentKey::Pending, descriptor.encode()).await?;
+        destination.ensure_document(&DocumentKey::Pending, descriptor.encode_pending(purpose)).await?;
         duramen_failpoint::reached_named("copy.pending");
     }
     Ok(())

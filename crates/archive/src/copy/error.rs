@@ -66,4 +66,9 @@ pub enum CopyError {
     AbortRunning { number: u64 },
     #[error("another abort has taken over from this one; once it has finished, run `duramen-restore verify`")]
     AbortTakenOver,
+    #[doc(hidden)]
+    #[error(
+        "the destination is a second archive; continue it with --follow, or choose an empty prefix for a move"
+    )]
+    SecondArchive,
 }

@@ -1,5 +1,6 @@
 //! One pass of a copy: it compares the two listings, and copies the missing objects within bounded memory.
 
+use duramen_types::{BranchName, ShardId};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
@@ -11,7 +12,7 @@ use super::replaced::Replaced;
 use super::{CopyError, CopyReport, Progress, Result, Stage};
 use crate::paths::{self, DocumentKey};
 use crate::relocation::Relocation;
-use crate::{Error, Expired, Listed, MAX_PUT_BYTES, ObjectKey, Store};
+use crate::{Error, Expired, Floor, Listed, MAX_PUT_BYTES, ObjectKey, Rewritten, Store};
 
 const MAX_CONCURRENT_OBJECTS: usize = 32;
 /// The total size of the objects in flight. Encryption needs as much memory again.
@@ -38,34 +39,89 @@ impl Totals {
 pub(super) struct Selection<'a> {
     ends: &'a [ShardEnd],
     stage: Stage,
+    scope: Scope<'a>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope<'a> {
+    Everything,
     /// Leaves out the kinds that a fenced node may still write.
-    is_required_only: bool,
+    Required,
+    /// The history up to the ends, as this horizon arranges it.
+    Seed(Option<&'a Floor>),
 }
 
 impl<'a> Selection<'a> {
     pub(super) fn new(ends: &'a [ShardEnd], stage: Stage) -> Self {
-        Self { ends, stage, is_required_only: false }
+        Self { ends, stage, scope: Scope::Everything }
     }
 
     /// The objects without which a finished destination would lack records.
     pub(super) fn required(ends: &'a [ShardEnd]) -> Self {
-        Self { is_required_only: true, ..Self::new(ends, Stage::Finished) }
+        Self { ends, stage: Stage::Finished, scope: Scope::Required }
+    }
+
+    /// The objects with which a second archive begins. `horizon` must have been read before `ends`.
+    pub(super) fn seed(ends: &'a [ShardEnd], horizon: Option<&'a Floor>) -> Self {
+        Self { ends, stage: Stage::Live, scope: Scope::Seed(horizon) }
+    }
+
+    fn end_of(&self, branch: &BranchName, shard: ShardId) -> Option<&ShardEnd> {
+        let at = self.ends.binary_search_by_key(&(branch, shard), |end| (&end.branch, end.shard)).ok()?;
+        Some(&self.ends[at])
+    }
+
+    /// Closed timestamps and foundings are left to the copy service, because they must not precede their entries.
+    fn seed_includes(&self, object: &Listed, horizon: Option<&Floor>) -> bool {
+        let last_horizon = horizon.map_or(0, |horizon| horizon.number);
+        let has_branch = |branch| self.end_of(branch, ShardId::META).is_some();
+        match (&object.key, &DocumentKey::parse(&object.path)) {
+            (
+                Some(
+                    ObjectKey::Branch(branch)
+                    | ObjectKey::Owner(branch)
+                    | ObjectKey::Page { branch, .. }
+                    | ObjectKey::Expired { branch, .. },
+                ),
+                _,
+            )
+            | (_, Some(DocumentKey::Undeletion { branch, .. })) => has_branch(branch),
+            (
+                Some(
+                    ObjectKey::Manifest { branch, shard, number }
+                    | ObjectKey::Checkpoint { branch, shard, number },
+                ),
+                _,
+            ) => self.end_of(branch, *shard).is_some_and(|end| *number < end.next),
+            (Some(key), _) if Rewritten::at(key).is_some_and(|object| object.horizon > last_horizon) => false,
+            (
+                Some(
+                    ObjectKey::Segment { branch, shard, end: index, .. }
+                    | ObjectKey::Snapshot { branch, shard, index },
+                ),
+                _,
+            ) => self.end_of(branch, *shard).is_some_and(|end| *index <= end.committed),
+            (Some(ObjectKey::Floor { number }), _) => *number <= last_horizon,
+            // Any other branch may still be undeleted, which the copy wouldn't follow.
+            (_, Some(DocumentKey::DeletionMarker(branch))) => {
+                horizon.is_some_and(|horizon| horizon.branches.get(branch) == Some(&None))
+            }
+            _ => false,
+        }
     }
 
     fn includes(&self, object: &Listed) -> bool {
-        let end_of = |branch, shard| {
-            self.ends
-                .binary_search_by_key(&(branch, shard), |end| (&end.branch, &end.shard))
-                .map(|at| &self.ends[at])
-        };
+        if let Scope::Seed(horizon) = self.scope {
+            return self.seed_includes(object, horizon);
+        }
         match (&object.key, DocumentKey::parse(&object.path)) {
             (Some(ObjectKey::Branch(_) | ObjectKey::Page { .. }), _)
             | (_, Some(DocumentKey::Undeletion { .. })) => true,
             (Some(ObjectKey::Manifest { branch, shard, number }), _) => {
-                !end_of(branch, shard).is_ok_and(|end| end.is_fenced && *number >= end.next)
+                !self.end_of(branch, *shard).is_some_and(|end| end.is_fenced && *number >= end.next)
             }
             (Some(ObjectKey::Segment { branch, shard, end: index, .. }), _) => {
-                !end_of(branch, shard).is_ok_and(|end| end.is_fenced && *index > end.committed)
+                !self.end_of(branch, *shard).is_some_and(|end| end.is_fenced && *index > end.committed)
             }
             (
                 Some(
@@ -76,7 +132,9 @@ impl<'a> Selection<'a> {
                 ),
                 _,
             )
-            | (_, Some(DocumentKey::Founding(_) | DocumentKey::Abandonment { .. })) => !self.is_required_only,
+            | (_, Some(DocumentKey::Founding(_) | DocumentKey::Abandonment { .. })) => {
+                self.scope != Scope::Required
+            }
             // Once the destination is in use, its own expiry runs take these numbers.
             (Some(ObjectKey::Floor { .. } | ObjectKey::Expired { .. }), _) => self.stage < Stage::Finished,
             // See `reports`.
@@ -86,7 +144,8 @@ impl<'a> Selection<'a> {
                 Some(
                     DocumentKey::DrillReport { .. }
                     | DocumentKey::SampleReport { .. }
-                    | DocumentKey::RestoreReport { .. },
+                    | DocumentKey::RestoreReport { .. }
+                    | DocumentKey::CopyReport { .. },
                 ),
             ) => false,
             // These can be deleted from a live source, and a copy never deletes.
@@ -94,7 +153,10 @@ impl<'a> Selection<'a> {
                 self.stage == Stage::Fenced
             }
             (Some(ObjectKey::Archive | ObjectKey::Check { .. }), _)
-            | (None, Some(DocumentKey::AbortLock(_)))
+            | (
+                None,
+                Some(DocumentKey::AbortLock(_) | DocumentKey::CopyState(_) | DocumentKey::LockExtension(_)),
+            )
             | (
                 None,
                 Some(DocumentKey::Pending | DocumentKey::Relocation | DocumentKey::Wrapping(_)) | None,

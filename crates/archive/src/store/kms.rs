@@ -98,8 +98,9 @@ impl KmsKey {
         let configure = async {
             tls::install_crypto_provider();
             let options = StoreOptions { region: Some(arn.region.clone()), ..StoreOptions::default() };
-            let bundle = CaBundle::for_aws().await?;
-            let environment = environment(&options, &bundle).await;
+            let profile = store.location().and_then(|location| location.profile.as_deref());
+            let bundle = CaBundle::for_aws(profile).await?;
+            let environment = environment(&options, profile, &bundle).await?;
             let allows_http = |url: &Url| {
                 is_loopback_url(url) || store.location().is_some_and(|store| store.options.allow_http)
             };
@@ -113,7 +114,7 @@ impl KmsKey {
                 .ok_or("the KMS endpoint is not an https:// URL; set AWS_ENDPOINT_URL_KMS")?;
             let client = Connector::new(bundle.client_config()?, Some(&endpoint))
                 .connect(&ClientOptions::new().with_allow_http(endpoint.scheme() == "http"))?;
-            let credentials = credential_chain(&environment, &options, bundle, store.clock())
+            let credentials = credential_chain(&environment, &options, profile, bundle, store.clock())
                 .ok_or("there are no AWS credentials")?;
             Ok::<_, Cause>(Self { arn, endpoint, client, credentials })
         };

@@ -24,6 +24,7 @@ use super::credentials::{CredentialChain, ProviderFactory, causes};
 use super::directory::Directory;
 use super::environment::trim_settings;
 use super::options::{Checksum, Scheme, StoreOptions, StoreUrl, is_loopback_url, with_bucket};
+use super::profile::{Profile, ProfileError};
 use super::tls::{self, CaBundle};
 use crate::{Error, Result};
 
@@ -152,9 +153,16 @@ fn advice(scheme: Scheme, problem: &str) -> Option<&'static str> {
     }
 }
 
-/// Loads the region, endpoint and credential provider from the current environment and profile files.
-pub(super) async fn environment(options: &StoreOptions, bundle: &CaBundle) -> SdkConfig {
-    let mut loader = bundle.configure(aws_config::defaults(BehaviorVersion::v2026_12_14()));
+/// Loads the region, endpoint and credential provider from `profile`, or else from the current environment and profile files.
+pub(super) async fn environment(
+    options: &StoreOptions,
+    profile: Option<&str>,
+    bundle: &CaBundle,
+) -> Result<SdkConfig, ProfileError> {
+    if let Some(name) = profile {
+        return Ok(Profile::load(name).await?.into_config(options.region.as_deref(), bundle));
+    }
+    let mut loader = aws_config::defaults(BehaviorVersion::v2026_12_14()).http_client(bundle.http_client());
     // The environment comes first in both the region chain and the credential chain. If it has a value, skip building the other providers,
     // whose HTTPS clients would add two megabytes to an idle node.
     let region = match &options.region {
@@ -170,16 +178,26 @@ pub(super) async fn environment(options: &StoreOptions, bundle: &CaBundle) -> Sd
     } else if keys.provide_credentials().await.is_ok() {
         loader = loader.credentials_provider(keys);
     }
-    loader.load().await
+    Ok(loader.load().await)
 }
 
-async fn s3(
-    location: &StoreUrl,
-    clock: &Arc<dyn Clock>,
-) -> Result<(Arc<dyn ObjectStore>, Option<Arc<CredentialChain>>)> {
+/// How to reach an S3 bucket.
+pub(super) struct S3Settings {
+    pub region: String,
+    /// `None` for Amazon's standard endpoint. It contains the bucket unless `path_style` is set.
+    pub endpoint: Option<String>,
+    pub path_style: bool,
+    pub connector: Connector,
+    pub client_options: ClientOptions,
+    pub credentials: Option<Arc<CredentialChain>>,
+}
+
+pub(super) async fn s3_settings(location: &StoreUrl, clock: &Arc<dyn Clock>) -> Result<S3Settings> {
     let options = &location.options;
-    let bundle = CaBundle::for_aws().await.map_err(|error| config_error(location, &error))?;
-    let environment = environment(options, &bundle).await;
+    let profile = location.profile.as_deref();
+    let bundle = CaBundle::for_aws(profile).await.map_err(|error| config_error(location, &error))?;
+    let environment =
+        environment(options, profile, &bundle).await.map_err(|error| config_error(location, &error))?;
     let endpoint = options.endpoint.clone().or_else(|| configured_endpoint(&environment, "S3"));
     let endpoint = endpoint.map(|endpoint| endpoint.trim().to_owned());
     let region = environment.region().map_or("us-east-1", Region::as_ref);
@@ -191,25 +209,44 @@ async fn s3(
         None => aws_endpoints::s3(&environment, region).map_err(|error| config_error(location, &error))?,
         configured => configured,
     };
+    let endpoint = match endpoint {
+        // With virtual-hosted-style requests, `object_store` uses the endpoint as is and expects it to contain the bucket.
+        Some(endpoint) if !path_style => {
+            Some(with_bucket(&endpoint, &location.bucket).map_err(|problem| Error::Config {
+                url: Arc::clone(&location.display_url),
+                problems: vec![problem],
+            })?)
+        }
+        endpoint => endpoint,
+    };
+    Ok(S3Settings {
+        region: region.to_owned(),
+        endpoint,
+        path_style,
+        connector: connector(location, &bundle, endpoint_url.as_ref())?,
+        client_options: client_options(location).with_allow_http(options.allow_http || local),
+        credentials: credential_chain(&environment, options, profile, bundle, clock),
+    })
+}
+
+async fn s3(
+    location: &StoreUrl,
+    clock: &Arc<dyn Clock>,
+) -> Result<(Arc<dyn ObjectStore>, Option<Arc<CredentialChain>>)> {
+    let options = &location.options;
+    let S3Settings { region, endpoint, path_style, connector, client_options, credentials: chain } =
+        s3_settings(location, clock).await?;
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(&location.bucket)
         .with_region(region)
-        .with_http_connector(connector(location, &bundle, endpoint_url.as_ref())?)
+        .with_http_connector(connector)
         .with_virtual_hosted_style_request(!path_style)
         .with_skip_signature(options.anonymous)
         // One request per object reports a denied delete directly. A bulk request would hide it in the response body.
         .with_disable_bulk_delete(true)
-        .with_client_options(client_options(location).with_allow_http(options.allow_http || local))
+        .with_client_options(client_options)
         .with_retry(no_retries());
     if let Some(endpoint) = endpoint {
-        // With virtual-hosted-style requests, `object_store` uses the endpoint as is and expects it to contain the bucket.
-        let endpoint = match path_style {
-            true => endpoint,
-            false => with_bucket(&endpoint, &location.bucket).map_err(|problem| Error::Config {
-                url: Arc::clone(&location.display_url),
-                problems: vec![problem],
-            })?,
-        };
         builder = builder.with_endpoint(endpoint);
     }
     match options.checksum {
@@ -217,7 +254,6 @@ async fn s3(
         Checksum::Crc64nvme => builder = builder.with_checksum_algorithm(S3Checksum::CRC64NVME),
         Checksum::None => {}
     }
-    let chain = credential_chain(&environment, options, bundle, clock);
     if let Some(chain) = &chain {
         builder = builder.with_credentials(Arc::clone(chain) as _);
     }
@@ -227,6 +263,7 @@ async fn s3(
 pub(super) fn credential_chain(
     environment: &SdkConfig,
     options: &StoreOptions,
+    profile: Option<&str>,
     bundle: CaBundle,
     clock: &Arc<dyn Clock>,
 ) -> Option<Arc<CredentialChain>> {
@@ -235,10 +272,14 @@ pub(super) fn credential_chain(
     }
     environment.credentials_provider().map(|provider| {
         let options = options.clone();
+        let profile = profile.map(str::to_owned);
         let build_provider: ProviderFactory = Box::new(move || {
+            let profile = profile.clone();
             let options = options.clone();
             let bundle = bundle.clone();
-            Box::pin(async move { self::environment(&options, &bundle).await.credentials_provider() })
+            Box::pin(async move {
+                self::environment(&options, profile.as_deref(), &bundle).await.ok()?.credentials_provider()
+            })
         });
         Arc::new(CredentialChain::new(provider, build_provider, Arc::clone(clock)))
     })

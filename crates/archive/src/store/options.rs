@@ -63,10 +63,11 @@ pub enum Checksum {
 }
 
 /// The query parameters that an archive URL accepts.
-const PARAMETERS: [&str; 12] = [
+const PARAMETERS: [&str; 13] = [
     "endpoint",
     "path_style",
     "region",
+    "profile",
     "allow_http",
     "anonymous",
     "checksum",
@@ -133,6 +134,8 @@ pub(crate) struct StoreUrl {
     pub bucket: String,
     pub url: Url,
     pub options: StoreOptions,
+    /// The AWS profile of this store and its KMS key. Only the URL can name it, because [`StoreOptions`] is released.
+    pub profile: Option<String>,
     pub key: Option<KeySource>,
     pub key_id: Option<ExpectedKeyId>,
 }
@@ -272,7 +275,12 @@ impl StoreUrl {
             // An explicit attempt count is a hard limit.
             options.patience = Duration::ZERO;
         }
+        let mut profile = None;
         for (name, value) in url.query_pairs() {
+            if name == "profile" {
+                profile = Some(value.into_owned());
+                continue;
+            }
             match options.set(&name, &value) {
                 // Don't echo the parameter, because it may be part of a password.
                 Err(_) if hidden.ends_with("?***") => problems.push(
@@ -306,14 +314,31 @@ impl StoreUrl {
             );
         }
         options.problems(scheme, &mut problems);
+        match profile.as_deref() {
+            None => {}
+            Some("") => problems.push("profile must name an AWS profile".to_owned()),
+            Some(_) if options.anonymous => problems.push("profile can't be used with anonymous".to_owned()),
+            Some(_) if scheme != Scheme::S3 && !options.key.iter().any(|key| key.contains("aws-kms:")) => {
+                problems.push("profile applies only to s3:// archives and AWS KMS keys".to_owned());
+            }
+            Some(_) => {}
+        }
         if let (Some(endpoint), Some(false), true) =
             (&options.endpoint, options.path_style, problems.is_empty())
             && let Err(problem) = with_bucket(endpoint, &bucket)
         {
             problems.push(problem);
         }
-        let mut location =
-            Self { scheme, display_url: display_url.into(), bucket, url, options, key: None, key_id: None };
+        let mut location = Self {
+            scheme,
+            display_url: display_url.into(),
+            bucket,
+            url,
+            options,
+            profile,
+            key: None,
+            key_id: None,
+        };
         problems.extend(key_options::parse(&mut location));
         if problems.is_empty() { Ok(location) } else { reject(&location.display_url, problems) }
     }
@@ -445,7 +470,8 @@ mod tests {
     #[test]
     fn unknown_parameter_error_lists_the_valid_parameters() {
         let text = problems("s3://bucket/x?endpont=http://127.0.0.1:9000");
-        for name in PARAMETERS {
+        // `StoreUrl::parse` takes the profile.
+        for name in PARAMETERS.into_iter().filter(|name| *name != "profile") {
             assert!(text.contains(name), "{name} is not in {text}");
             let message = StoreOptions::default().set(name, "?").err().unwrap_or_default();
             // Only the error for an unknown parameter lists all parameters.

@@ -20,9 +20,10 @@ use tokio::time::timeout;
 use super::classify::classify;
 use super::create_only::{PROBE_CONTENT, PROBE_KEY};
 use super::{Limits, Listed, Store};
-use crate::descriptor::Descriptor;
+use crate::descriptor::{Descriptor, Purpose};
 use crate::document::MAX_DOCUMENT_BYTES;
-use crate::{At, Error, ObjectKey, Operation, Result};
+use crate::second_archive::check_may_write;
+use crate::{At, Error, Identity, ObjectKey, Operation, Result};
 
 /// The interval between warnings while requests wait for an unavailable store.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -130,7 +131,7 @@ impl Store {
     }
 
     /// Runs one attempt with its deadline, classifies its error, and counts it.
-    async fn counted_attempt<T>(
+    pub(super) async fn counted_attempt<T>(
         &self,
         at: &At,
         bytes: u64,
@@ -182,11 +183,15 @@ impl Store {
             Err(Error::Throttled { attempts, reason, .. }) => {
                 return Err(Error::Throttled { at: at.clone(), attempts, reason });
             }
-            Err(Error::Missing(_)) => return Err(Error::NoArchive { url: at.url.clone() }),
-            read => read?,
+            Err(Error::Missing(_)) => None,
+            read => Some(read?),
         };
-        let descriptor =
-            Descriptor::decode(&bytes).map_err(|error| self.unreadable(&ObjectKey::Archive, error))?;
+        let descriptor = match bytes {
+            Some(bytes) => {
+                Descriptor::decode(&bytes).map_err(|error| self.unreadable(&ObjectKey::Archive, error))?
+            }
+            None => self.descriptor_of_attached_copy(at).await?,
+        };
         let found = descriptor.identity.archive;
         if found != binding.archive {
             let reason = format!("archive {} was replaced by another archive, {found}", binding.archive);
@@ -195,6 +200,21 @@ impl Store {
         self.keyring().check(self, descriptor)?;
         binding.note_checked(failures);
         Ok(())
+    }
+
+    /// Fails the write `at` unless the store is an attached copy, and the object doesn't belong to a copied branch.
+    fn descriptor_of_attached_copy<'a>(&'a self, at: &'a At) -> BoxFuture<'a, Result<Descriptor>> {
+        Box::pin(async move {
+            let Some((descriptor, Purpose::Follow)) = Descriptor::read_pending_with_purpose(self).await?
+            else {
+                return Err(Error::NoArchive { url: at.url.clone() });
+            };
+            Identity::open(self).await?;
+            if let Some(branch) = ObjectKey::parse(&at.key).as_ref().and_then(ObjectKey::branch) {
+                check_may_write(self, branch).await?;
+            }
+            Ok(descriptor)
+        })
     }
 }
 

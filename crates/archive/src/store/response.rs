@@ -101,7 +101,7 @@ fn batch_item_status(text: &str) -> Option<u16> {
 }
 
 /// Returns the text of the first XML element called `name`. S3 and Azure responses are small and contain each element once.
-fn element<'a>(body: &'a str, name: &str) -> Option<Cow<'a, str>> {
+pub(super) fn element<'a>(body: &'a str, name: &str) -> Option<Cow<'a, str>> {
     let (_, rest) = body.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;
     // Azure adds lines with the request's id and time.

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use aws_config::ConfigLoader;
 use aws_smithy_http_client::proxy::ProxyConfig;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
 use aws_smithy_http_client::{Builder, ConnectorBuilder};
 use aws_types::os_shim_internal::{Env, Fs};
+use aws_types::sdk_config::SharedHttpClient;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use duramen_tls::{CertificateFile, Pinning};
@@ -15,6 +15,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 
 use super::environment::variable;
+use super::profile::Profile;
 
 /// Installs the process-wide crypto provider that object-store clients use, unless one is already installed.
 pub(super) fn install_crypto_provider() {
@@ -39,8 +40,14 @@ pub fn check_ca_bundle() -> Result<(), impl std::error::Error> {
 pub(super) struct CaBundle(Vec<CertificateDer<'static>>);
 
 impl CaBundle {
-    /// Loads the file that `AWS_CA_BUNDLE` names, or else the profile's `ca_bundle`.
-    pub(super) async fn for_aws() -> Result<Self, BundleError> {
+    /// Loads the `ca_bundle` of the URL's profile, or else the file that `AWS_CA_BUNDLE` names, or else the default profile's `ca_bundle`.
+    pub(super) async fn for_aws(profile: Option<&str>) -> Result<Self, BundleError> {
+        if let Some(name) = profile
+            && let Ok(profile) = Profile::load(name).await
+            && let Some(file) = profile.get("ca_bundle")
+        {
+            return Self::read("ca_bundle in the AWS profile", file);
+        }
         if let Some(file) = variable("AWS_CA_BUNDLE") {
             return Self::read("AWS_CA_BUNDLE", &file);
         }
@@ -80,9 +87,9 @@ impl CaBundle {
         duramen_tls::client_config(trusted, Pinning::NameAndValidity)
     }
 
-    /// Sets the HTTPS client for AWS services, such as STS. It matches the SDK's default client, which would need a different TLS
+    /// Returns the HTTPS client for AWS services, such as STS. It matches the SDK's default client, which would need a different TLS
     /// implementation.
-    pub(super) fn configure(&self, loader: ConfigLoader) -> ConfigLoader {
+    pub(super) fn http_client(&self) -> SharedHttpClient {
         let pem = |der| {
             format!(
                 "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
@@ -92,7 +99,7 @@ impl CaBundle {
         let trusted = self.0.iter().map(pem).fold(TrustStore::default(), TrustStore::with_pem_certificate);
         let context =
             TlsContext::builder().with_trust_store(trusted).build().expect("any trust store is valid");
-        loader.http_client(Builder::new().build_with_connector_fn(move |settings, components| {
+        Builder::new().build_with_connector_fn(move |settings, components| {
             let mut connector = ConnectorBuilder::default()
                 .tls_provider(Provider::Rustls(CryptoMode::Ring))
                 .tls_context(context.clone());
@@ -100,6 +107,6 @@ impl CaBundle {
             connector.set_sleep_impl(components.and_then(|components| components.sleep_impl()));
             connector.set_proxy_config(Some(ProxyConfig::from_env()));
             connector.build()
-        }))
+        })
     }
 }

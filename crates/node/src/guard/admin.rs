@@ -68,6 +68,12 @@ impl Guard {
         Ok(self.observe()?.0.local.archive()?.maintenance().await)
     }
 
+    /// The second archives as of the last lookup, which [`Self::archive_maintenance`] makes.
+    #[doc(hidden)]
+    pub fn second_archives(&self) -> Result<Vec<duramen_api::SecondArchive>> {
+        Ok(self.observe()?.0.local.archive()?.second_archives())
+    }
+
     pub async fn archive_recovery(&self) -> Result<Recovery> {
         self.observe()?.0.local.archive()?.recovery().await
     }

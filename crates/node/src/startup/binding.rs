@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_archive::cluster_restore::{branch_for_empty_node, current_branch, may_continue};
+use duramen_archive::second_archive::check_may_write;
 use duramen_archive::{
     Branch, BranchView, DeletionMarker, Floor, History, Identity, Owner, ProbeOutcome, Random, Store,
     for_shards,
@@ -100,7 +101,11 @@ pub(super) async fn bind(
         let known_key_id = KeyIdFile::new(directory.disk(), directory.root(), archive).read();
         let store = store.expecting_key_id(known_key_id);
         let mut away = None;
-        match archiving::claim(&store, archive, &branch, description.cluster).await {
+        let claimed = async {
+            archiving::check_not_namesake(&store, &branch, description.cut).await?;
+            archiving::claim(&store, archive, &branch, description.cluster).await
+        };
+        match claimed.await {
             Ok(()) => {
                 // A restored directory that has never served is a new node too. A failing store must not stop it, as below.
                 if is_empty
@@ -155,6 +160,7 @@ pub(super) async fn bind(
     if known.is_none() && is_empty {
         branch = branch_of_new_node(&store, &config.archive, directory).await?;
     }
+    check_may_write(&store, &branch).await?;
     let mut is_founding = false;
     if branch == BranchName::default() {
         Branch::open_or_create_root(&store, &branch, &format!("node {node}")).await?;

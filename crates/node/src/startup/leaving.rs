@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use duramen_archive::Store;
-use duramen_archive::cluster_restore::Replacement;
 use duramen_types::{BranchName, Entry, Index, ShardId};
 use duramen_wal::Wal;
 use duramen_wal::datadir::ReplacedFiles;
 
 use super::StartError;
 use super::storage::{Opener, Storage};
-use crate::replacement::{POLL_INTERVAL, reason_to_stay};
+use crate::replacement::{POLL_INTERVAL, reason_to_stay, replacement_of};
 
 /// A slow store must not prevent a start. The running node notices the restore then.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,11 +17,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 impl Opener<'_> {
     async fn must_leave(&self, store: &Store, branch: &BranchName) -> bool {
         let follows = self.config.archive.follow_restores;
+        let Ok(Some(node)) = self.directory.node() else { return false };
+        let replacement = replacement_of(store, branch, &node);
         self.directory.pinned_level().is_ok_and(|pinned| reason_to_stay(follows, pinned).is_none())
-            && matches!(
-                tokio::time::timeout(LOOKUP_TIMEOUT, Replacement::of(store, branch)).await,
-                Ok(Ok(Replacement::By(_)))
-            )
+            && matches!(tokio::time::timeout(LOOKUP_TIMEOUT, replacement).await, Ok(Ok(Some(_))))
     }
 
     /// Returns the storage, unless its branch was replaced and its files have moved.

@@ -197,6 +197,7 @@ impl Opener<'_> {
     async fn join_and_bind(&self) -> Result<(NodeDescription, Option<Binding>), StartError> {
         let Self { config, directory, random, supported, .. } = *self;
         let clock: &Arc<dyn Clock> = self.clock.wall();
+        Box::pin(self.wait_for_failover()).await?;
         let Some(port) = &self.peer_port else {
             return bind(config, directory, self.store.clone(), clock, random, supported).await;
         };

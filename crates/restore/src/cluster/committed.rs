@@ -3,6 +3,7 @@
 use duramen_archive::cluster_restore::{
     Carried, Founding, RestoreReport, RestoreStage, SchemaError, later_schemas,
 };
+use duramen_archive::second_archive::attached;
 use duramen_archive::{Branch, BranchView, ClosedTimes, Store, last_token_table};
 use duramen_types::{BranchName, HybridTime};
 use serde::Serialize;
@@ -50,8 +51,20 @@ impl CommittedRestore {
     ) -> Result<Option<Self>> {
         let branch = Branch::open(store, current).await?;
         let is_confirmed = branch.replaces().is_some_and(|replaced| options.may_replace(replaced));
-        Ok((is_confirmed && !options.dry_run && options.matches(&branch))
-            .then(|| Self::new(store, branch, None)))
+        if !is_confirmed || options.dry_run || !options.matches(&branch) {
+            return Ok(None);
+        }
+        let restore = Self::new(store, branch, None);
+        Ok(if restore.is_from_other_location().await? { None } else { Some(restore) })
+    }
+
+    /// Whether the restore was copied or moved here. Its reports have stayed behind, so it would seem unfinished for ever.
+    async fn is_from_other_location(&self) -> Result<bool> {
+        if attached(&self.store).await?.is_some_and(|state| state.has_copied(&self.branch)) {
+            return Ok(true);
+        }
+        // A founder reports before it founds the branch.
+        Ok(Founding::read(&self.store, &self.branch.name).await?.is_some() && self.report().await?.is_none())
     }
 
     pub async fn is_finished(&self) -> Result<bool> {

@@ -53,7 +53,8 @@ impl Replay {
     }
 }
 
-fn step(state: &mut ShardState, row: &EntryRow) -> Result<(), String> {
+/// Applies one entry. The error describes how the entry disagrees with the replay.
+pub(crate) fn step(state: &mut ShardState, row: &EntryRow) -> Result<(), String> {
     let applied = state.apply(row.id, &row.head, &row.head_bytes).map_err(|error| error.to_string())?;
     if applied.time != row.time {
         return Err(format!("entry {} has time {}, but replaying gives {}", row.id, row.time, applied.time));

@@ -220,7 +220,7 @@ routes! {
   "lag_entries":0,"lag_bytes":0,"lag_seconds":0.0,"closed_through":1798376234097733,
   "shards":[{"shard":1,"archived":7,"committed":8,"manifest":0,"snapshot":null}],
   "maintenance":{"merging":true,"hosted":true,"stalled":false,"finished":null,"objects":null,"bytes":null,"freed_objects":null,
-  "freed_bytes":null,"error":null,"window_seconds":null,"horizon":null,"erases":false}}"#,
+  "freed_bytes":null,"error":null,"window_seconds":null,"horizon":null,"erases":false},"second_archives":[]}"#,
     }
     get "/admin/archive/recovery" => super::archive_recovery, {
         permission: Permission::Observe,

@@ -264,8 +264,16 @@ export interface Maintenance {
   error: string | null;
 }
 
+export interface SecondArchive {
+  name: string;
+  reported: number;
+  overdue: boolean;
+  lag_seconds: number;
+  problem: string | null;
+}
 export interface ArchiveStatus {
   maintenance: Maintenance;
+  second_archives: SecondArchive[];
   url: string;
   branch: string;
   reachable: boolean;

@@ -62,6 +62,7 @@ impl ArchiveTask {
                 futures::join!(
                     self.reports.refresh_verification(),
                     self.reports.refresh_drills(),
+                    self.reports.refresh_copies(),
                     refresh_fence(&self.context),
                     self.horizon.refresh_if_changed(),
                     self.key.refresh()

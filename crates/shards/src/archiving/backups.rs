@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_api::{ArchiveBranch, Encryption, Maintenance, Recovery, Result};
+use duramen_api::{ArchiveBranch, Encryption, Maintenance, Recovery, Result, SecondArchive};
 use duramen_archive::{Branch, ClosedTimes, DeletionMarker, Store};
 use duramen_types::{BranchName, HybridTime, ShardId};
 use futures::future::BoxFuture;
@@ -87,6 +87,12 @@ impl ArchiveTask {
     pub async fn maintenance(&self) -> Maintenance {
         self.refresh_evidence().await;
         self.maintenance.status()
+    }
+
+    /// As of the last lookup. It sends no request.
+    #[doc(hidden)]
+    pub fn second_archives(&self) -> Vec<SecondArchive> {
+        self.reports.second_archives()
     }
 
     #[doc(hidden)]

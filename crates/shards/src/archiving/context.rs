@@ -27,6 +27,8 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Context {
     pub(super) store: Store,
     pub(super) settings: Settings,
+    /// The time to which the node's data was restored, if it was.
+    pub(super) cut: Option<duramen_types::HybridTime>,
     pub(super) wal: Wal,
     pub(super) shards: ShardMap,
     pub(super) clock: Arc<HybridClock>,

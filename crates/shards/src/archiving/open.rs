@@ -26,6 +26,7 @@ use super::context::Context;
 use super::cycles::Closing;
 use super::errors::Activity;
 use super::key_monitor::KeyMonitor;
+use super::namesake::check_not_namesake;
 use super::reports::Reports;
 use super::{ArchiverSlot, OpenArchive, OpenShard};
 
@@ -158,7 +159,11 @@ impl ClaimError {
                 error.is_wrong_archive()
                     || matches!(
                         error.access_problem(),
-                        Some(AccessProblem::NotEncrypted | AccessProblem::KeyIdMismatch)
+                        Some(
+                            AccessProblem::NotEncrypted
+                                | AccessProblem::KeyIdMismatch
+                                | AccessProblem::CopyAttached
+                        )
                     )
             }
             Self::Foreign { .. } => true,
@@ -256,6 +261,7 @@ impl Opener<'_> {
     async fn try_open(&self, entered: Option<Entered>) -> Result<OpenArchive, OpenError> {
         let settings = &self.context.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
+        check_not_namesake(&self.context.store, &settings.branch, self.context.cut).await?;
         claim(&self.context.store, archive, &settings.branch, settings.cluster).await?;
         self.context.opening.is_claimed.store(true, Ordering::Relaxed);
         self.key.remember_key_id().await;

@@ -6,15 +6,17 @@
 use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
-use duramen_archive::Owner;
+use duramen_archive::cluster_restore::{Carried, Founding, last_serving};
+use duramen_archive::{Branch, Closed, Owner};
 use duramen_tiering::ShardArchiver;
 use duramen_types::{Index, ShardId};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use super::moved::refresh_fence;
+use super::namesake::check_not_namesake;
 use super::open::{OpenError, claim};
-use super::uploads::UploadTrigger;
+use super::uploads::{UploadTrigger, advice_after_purge};
 use super::{ArchiveTask, FLUSH_TIMEOUT, OpenArchive, ancestors};
 
 /// How long to wait for the store before leaving a shard to its upload task, which retries.
@@ -46,7 +48,8 @@ impl ArchiveTask {
             // The health check reports a maintenance policy that the store has lost.
             let _ = timeout(LOOKUP_TIMEOUT, Box::pin(self.horizon.refresh(Duration::ZERO))).await;
             results.unwrap_or_default().into_iter().collect::<Result<()>>()?;
-            self.restore_owner().await.and(inherited)
+            self.restore_owner().await?;
+            self.restore_founding(opened.view.branch()).await.and(inherited)
         })
     }
 
@@ -84,9 +87,39 @@ impl ArchiveTask {
         })
     }
 
+    /// Marks a restore branch as founded again if the store has lost that object. The next restore would otherwise skip the branch, with
+    /// all its records. A founder takes no flush request before it has founded its branch.
+    async fn restore_founding(&self, branch: &Branch) -> Result<()> {
+        let store = &self.context.store;
+        let Some(replaced) = branch.replaces() else { return Ok(()) };
+        // The flush reports a store that doesn't respond.
+        let Ok(Ok(None)) = timeout(LOOKUP_TIMEOUT, Founding::read(store, &branch.name)).await else {
+            return Ok(());
+        };
+        tracing::warn!(branch = %branch.name, "the archive has lost the branch's founding; writing it again");
+        let written = async {
+            // The true time is a little later, so only more times count as ambiguous.
+            let time = branch.created;
+            let source = last_serving(store, replaced).await?;
+            let source_end = Closed::last_since(store, &source, time).await?.unwrap_or_default();
+            Founding { time, source, source_end, carried: Carried::default() }
+                .write(store, &branch.name)
+                .await
+        };
+        Box::pin(written).await.map_err(|error| {
+            let message = format!(
+                "the archive at {} has lost {}/founded.json, which can't be written again: {error}",
+                self.url(),
+                branch.name
+            );
+            Error::new(Code::Unavailable, message)
+        })
+    }
+
     async fn claim_branch(&self) -> std::result::Result<(), OpenError> {
         let settings = &self.context.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
+        check_not_namesake(&self.context.store, &settings.branch, self.context.cut).await?;
         Ok(claim(&self.context.store, archive, &settings.branch, settings.cluster).await?)
     }
 
@@ -130,9 +163,8 @@ impl ArchiveTask {
              see \"Bucket lost\" in the runbook",
             self.url()
         );
-        if shard.has_peers() && matches!(error, RewindError::Purged { .. }) {
-            message +=
-                ". Another replica may still have them, so first stop the shard's leader, and flush again";
+        if matches!(error, RewindError::Purged { .. }) {
+            message += &advice_after_purge(shard);
         }
         Err(Error::new(Code::Unavailable, message))
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::SecondArchive;
+use duramen_archive::second_archive::{ReportName, SecondArchiveReport};
 use duramen_archive::{DrillKind, DrillReport, DrillStatus, Standing, Verdict};
 use duramen_types::HybridTime;
 use futures::future::BoxFuture;
@@ -21,6 +23,8 @@ pub(super) struct Reports {
     standing: Mutex<Standing>,
     drills: DrillReports,
     samples: DrillReports,
+    /// The newest report of each second archive, with its number.
+    copies: Mutex<BTreeMap<ReportName, (u64, SecondArchiveReport)>>,
     /// The verification reports that were read, by id.
     verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
 }
@@ -71,6 +75,7 @@ impl Reports {
             standing: Mutex::default(),
             drills: DrillReports::default(),
             samples: DrillReports { kind: DrillKind::Sample, ..DrillReports::default() },
+            copies: Mutex::default(),
             verdicts: tokio::sync::Mutex::default(),
         }
     }
@@ -94,13 +99,39 @@ impl Reports {
             if let Err(error) = is_branch_deleted(&self.context).await {
                 tracing::warn!(%error, "failed to check whether the branch is deleted");
             }
-            self.refresh_drills().await;
+            futures::join!(self.refresh_drills(), self.refresh_copies());
             refresh_fence(&self.context).await;
         })
     }
 
     pub(super) async fn refresh_drills(&self) {
         futures::join!(self.drills.refresh(&self.context), self.samples.refresh(&self.context));
+    }
+
+    /// Costs one listing, and another for each second archive.
+    pub(super) async fn refresh_copies(&self) {
+        let known = self.copies.lock().clone();
+        match SecondArchiveReport::newest(&self.context.store, &known).await {
+            Ok(newest) => *self.copies.lock() = newest,
+            Err(error) => tracing::warn!(%error, "failed to read the reports of second archives"),
+        }
+    }
+
+    /// The second archives that still follow this one, as they last reported.
+    pub(super) fn second_archives(&self) -> Vec<SecondArchive> {
+        let now = self.context.clock.wall().now();
+        let describe = |(name, (_, report)): (&ReportName, &(u64, SecondArchiveReport))| {
+            let mut described = SecondArchive::default();
+            described.name = name.to_string();
+            described.url.clone_from(&report.url);
+            described.reported = report.written.as_micros();
+            described.overdue = now.since(report.written) > SecondArchiveReport::INTERVAL * 3;
+            described.recovery_point = report.recovery_point.as_micros();
+            described.lag_seconds = report.lag_seconds;
+            described.problem.clone_from(&report.problem);
+            described
+        };
+        self.copies.lock().iter().filter(|(_, (_, report))| !report.is_detached).map(describe).collect()
     }
 
     /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.

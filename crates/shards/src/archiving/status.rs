@@ -138,6 +138,7 @@ impl ArchiveTask {
             cache_misses,
         });
         self.key.observe(observed);
+        observed.second_archives(self.reports.second_archives());
         let merging = self.horizon.merging();
         let run = merging.and_then(|merging| merging.last_run).unwrap_or_default();
         observed.maintenance(

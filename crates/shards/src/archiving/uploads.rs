@@ -271,7 +271,7 @@ impl Uploads {
             }
             Err(error) => {
                 self.context.metrics.upload_failed();
-                self.context.errors.failed(part, error.to_string());
+                self.context.errors.failed(part, describe_failure(shard, &error));
                 let reopened = self.reopen(opened, shard, archiver, &error).await;
                 if error.is_retryable() {
                     Err(UploadFailure::Transient)
@@ -382,6 +382,26 @@ impl Uploads {
         let wal = self.context.wal.clone();
         matches!(self.context.settings.blocking.run(move || wal.sync()).await, Ok(Ok(())))
     }
+}
+
+fn describe_failure(shard: &Shard, error: &duramen_tiering::Error) -> String {
+    match error {
+        duramen_tiering::Error::Log { source: duramen_wal::Error::Purged { .. }, .. } => format!(
+            "{error}, but the archive lacks it. Put the missing objects back{}",
+            advice_after_purge(shard)
+        ),
+        error => error.to_string(),
+    }
+}
+
+/// The sentences that follow the report of entries that are neither in the archive nor in this node's WAL.
+pub(super) fn advice_after_purge(shard: &Shard) -> String {
+    let replicas = ". Another replica may still have them, so first stop the shard's leader, and flush again";
+    format!(
+        "{}. If they are gone, no later record can be archived either: stop the clients, save the newest records with \
+         `duramenctl read --from`, and run `duramen-restore cluster --latest`",
+        if shard.has_peers() { replicas } else { "" }
+    )
 }
 
 /// Whether another writer has committed a manifest first.

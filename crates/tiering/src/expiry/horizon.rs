@@ -8,6 +8,7 @@ use duramen_text::when;
 use duramen_types::{FeatureLevel, HybridTime};
 use uuid::Uuid;
 
+use super::attached_copy::AttachedCopy;
 use super::inventory::{BranchSummary, Inventory};
 use super::{DAY, EraseRequest, Error, Options, Result, Trigger};
 
@@ -21,6 +22,7 @@ pub(super) async fn next(
     options: &Options<'_>,
     trigger: Trigger,
     erase: Option<EraseRequest>,
+    copy: Option<&AttachedCopy>,
 ) -> Result<Floor> {
     let merging = next_merging(store, last, inventory, trigger).await?;
     let expiring = last.filter(|last| last.has_window());
@@ -82,12 +84,23 @@ pub(super) async fn next(
     if let Some(request) = erase {
         request_erasure(&mut floor, request)?;
     }
+    let mut arrivals = None;
+    if let Some(copy) = copy.filter(|_| has_window) {
+        copy.apply_limit(&mut floor, last, options.floor)?;
+        arrivals = Some(copy.arrivals(store, &floor).await?);
+    }
     let holds = inventory.holds.iter().filter(|hold| floor.honours(hold));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
-    let from = effective_time(&floor);
+    let from = floor.effective_time();
     for (name, summary) in &inventory.branches {
-        let kept =
-            if has_window { kept(inventory, summary, last, from).await? } else { Some(Kept::default()) };
+        let kept = match &arrivals {
+            _ if !has_window => Some(Kept::default()),
+            _ if summary.has_lapsed(from) => None,
+            Some(arrivals) => {
+                Some(kept(inventory, summary, last, arrivals.retain_from(summary.view.branch(), from)).await?)
+            }
+            None => Some(kept(inventory, summary, last, from).await?),
+        };
         floor.branches.insert(name.clone(), kept);
     }
     Ok(floor)
@@ -169,13 +182,6 @@ pub(crate) fn first_without_window(store: &Store) -> Floor {
     }
 }
 
-/// Returns the time from which this run retains active branches.
-///
-/// A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
-pub(super) fn effective_time(floor: &Floor) -> HybridTime {
-    floor.time.min(floor.written.before(floor.window())).max(floor.erasure().before)
-}
-
 fn advance_witness(last: Option<Witness>, observed: HybridTime) -> Witness {
     let last = last.unwrap_or(Witness { latest: observed, seconds: 0 });
     Witness {
@@ -202,7 +208,7 @@ fn validate_requested(
     }))
 }
 
-/// Returns the earliest retained position of a branch; `None` for a copy or a deleted branch that has lapsed.
+/// Returns the earliest retained position of a branch that has not lapsed.
 ///
 /// The position is at `time`, or at the branch's recovery point if that is earlier. It never precedes the position in the last horizon.
 async fn kept(
@@ -210,23 +216,20 @@ async fn kept(
     summary: &BranchSummary,
     last: Option<&Floor>,
     time: HybridTime,
-) -> Result<Option<Kept>> {
+) -> Result<Kept> {
     let branch = summary.view.branch();
-    if summary.has_lapsed(time) {
-        return Ok(None);
-    }
     // The fallback covers a lapsed branch that has been written to again.
     let before =
         last.map_or_else(Kept::default, |last| last.kept(branch).unwrap_or_else(|| Kept::from_start(branch)));
     let mut kept = Kept { time: time.min(summary.latest), ends: Vec::new() };
     if kept.time <= before.time {
-        return Ok(Some(before));
+        return Ok(before);
     }
     for shard in summary.view.shard_ids() {
         match inventory.history.cut_at_time(&summary.view.shard(shard).await?, kept.time).await {
-            Err(error) if inventory.is_expected_loss(&error).await? => return Ok(Some(before)),
+            Err(error) if inventory.is_expected_loss(&error).await? => return Ok(before),
             cut => kept.ends.push(cut?.max(before.end(shard))),
         }
     }
-    Ok(Some(kept))
+    Ok(kept)
 }

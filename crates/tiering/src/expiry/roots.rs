@@ -7,7 +7,7 @@ use duramen_archive::{Floor, History, HistoryError, Kept, Needs, ShardView, View
 use duramen_types::{BranchName, Index, ShardId};
 
 use super::inventory::Inventory;
-use super::{Error, Reason, Result, horizon};
+use super::{Error, Reason, Result};
 
 /// A history that is retained from some position onwards.
 pub(super) struct RetentionRoot {
@@ -128,7 +128,7 @@ pub(crate) fn branch_positions<'a>(
     for (name, summary) in &inventory.branches {
         let kept = match floor.kept(summary.view.branch()) {
             Some(kept) => kept,
-            None if summary.has_lapsed(horizon::effective_time(floor)) => continue,
+            None if summary.has_lapsed(floor.effective_time()) => continue,
             // The branch was undeleted or written to after this run computed its horizon.
             None => Kept::from_start(summary.view.branch()),
         };

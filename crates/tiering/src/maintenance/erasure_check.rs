@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::paths::{self, ShardFolder};
+use duramen_archive::second_archive::SecondArchiveReport;
 use duramen_archive::{
     Branch, EntryRow, Expired, Floor, HistoryError, Identity, ObjectKey, Rewritten, Rows, SegmentError,
     SegmentIdentity, SegmentReader, Store, StoreSource,
@@ -33,7 +34,8 @@ use self::restores::{RestoreCheck, later_restores};
 use super::liveness::Root;
 use super::{Observer, Progress, Result};
 use crate::expiry::{
-    AcceptedLosses, Error, Inventory, Reason, branch_positions, first_without_window, hold_positions,
+    AcceptedLosses, AttachedCopy, Error, HeldBack, Inventory, Reason, branch_positions, first_without_window,
+    hold_positions,
 };
 
 const CONCURRENT_SEGMENTS: usize = 16;
@@ -189,6 +191,7 @@ pub async fn check_erasure(
         counted_tombstones: names(&Vec::from_iter(counted_topics)),
         ignored_tombstones: names(&request.ignored_tombstones),
         ignored_partitioning: names(&request.ignored_partitioning),
+        second_archives: second_archives(store).await?,
     };
     topics.causes().for_each(|cause| report.add(cause, None));
     for stream in names(&Vec::from_iter(existing)) {
@@ -219,6 +222,12 @@ pub async fn check_erasure(
     for path in store.interrupted_uploads(before.max(store.clock().now().before(LONGEST_UPLOAD))).await? {
         report.add(ErasureCause::StrayFile, Some(path.display().to_string()));
     }
+    if !report.findings.is_empty()
+        && let Some(copy) = AttachedCopy::read(store).await?
+        && let Some(HeldBack { limit, cause }) = copy.holds_back(before, store.clock().now())
+    {
+        report.add(ErasureCause::CopyLimit { limit, reason: cause }, None);
+    }
     // A run could move a batch from a segment that was not listed yet to a folder that was.
     match Floor::newest(store).await? {
         newest if newest == last => Ok(report),
@@ -226,6 +235,12 @@ pub async fn check_erasure(
             "a maintenance run has changed the archive during the check; run the check again".to_owned(),
         )),
     }
+}
+
+/// A detached copy is listed too, because it still has the records.
+async fn second_archives(store: &Store) -> Result<BTreeMap<BranchName, String>> {
+    let reports = SecondArchiveReport::newest(store, &BTreeMap::new()).await?;
+    Ok(reports.into_iter().map(|(name, (_, report))| (name, report.url)).collect())
 }
 
 fn names(topics: &[(TenantName, StreamName)]) -> Vec<String> {

@@ -9,7 +9,7 @@ use duramen_types::{BranchName, counted};
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::expiry::Report;
+use crate::expiry::{HeldBack, Report};
 
 const MAX_PROBLEMS: usize = 20;
 const MAX_UNREADABLE: usize = 1000;
@@ -22,6 +22,10 @@ pub struct MaintenanceReport {
     pub expiry: Report,
     /// `None` unless merging is enabled.
     pub merging: Option<MergeReport>,
+    /// Set if this is an attached copy, and its limit has held the horizon back by more than a week.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_limit: Option<HeldBack>,
 }
 
 /// The result of the steps that follow expiry.

@@ -108,11 +108,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::linked("Cluster point-in-time restore", "cluster-restore.md", &["Go back to a point in time"]),
 ];
 
-/// The sections whose commands are run by `recovery/disasters.rs`, `cluster.rs`, `tables/service.rs`, or by `test_cluster_restore.py`, `test_membership.py`,
-/// `test_placement.py` or `test_mirror.py` in `tests/kafka`.
+/// The sections whose commands are run by `recovery/disasters.rs`, `recovery/procedures`, `cluster.rs`, `tables/service.rs`, or by
+/// `test_cluster_restore.py`, `test_membership.py`, `test_placement.py` or `test_mirror.py` in `tests/kafka`.
 const RUN_BY_OTHER_TESTS: &[(&str, &str)] = &[
     (RUNBOOK, "Mirror behind"),
     (RUNBOOK, "Mirror change pending"),
+    (RUNBOOK, "Second archive"),
     (RUNBOOK, "Shard majority lost"),
     (RUNBOOK, "Shard moves blocked"),
     (RUNBOOK, "Table unhealthy"),

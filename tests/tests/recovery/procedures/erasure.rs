@@ -207,3 +207,31 @@ fn changing_the_window_of_a_hosted_archive_names_its_effects() -> Result<()> {
     ensure!(output.contains("--floor"), "{output}");
     Ok(())
 }
+
+#[test]
+fn second_archive_is_erased_after_its_source() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let mut machine = set_up()?;
+    let catch_up = "duramen-archiver copy --follow --once --report west --to ./west ${DURAMEN_ARCHIVE__KEY:+--to-key $DURAMEN_ARCHIVE__KEY}";
+    machine.run(catch_up)?;
+    delete_and_erase(&mut machine)?;
+    let in_copy = |commands: String| commands.replace("s3://bucket/prefix", "./west");
+    let erase = in_copy(confirmed("Erase sooner")?);
+    let check = in_copy(commands(PAGE, "Check it")?.lines().next().unwrap_or_default().to_owned());
+    ensure!(machine.fail(&erase, "erase", 2)?.contains("erase there first"));
+    ensure!(machine.try_run(&commands(PAGE, "Check it")?)?.output.contains("the second archive west"));
+    ensure!(machine.try_run(&check)?.code == 1);
+
+    machine.run(catch_up)?;
+    ensure!(causes_of(&machine, &check)?.contains(&"retention_window".to_owned()));
+    machine.run(&erase)?;
+    let key = duramen_tests::test_key_variables().into_iter().next().map(|(_, key)| key);
+    Maintainer::of_directory(&machine.path("west"), key)?.run()?;
+    machine.run(&format!(
+        "{check}\ntest -z \"$(grep -rl PLANTED west)\"\nduramen-restore verify --full --archive ./west"
+    ))?;
+    machine.append()?;
+    machine.run(catch_up).map(drop)
+}

@@ -142,6 +142,26 @@ pub(super) fn with_purged_records() -> Result<Machine> {
 }
 
 #[test]
+fn flush_fails_if_neither_the_second_archive_nor_the_wal_has_the_lost_records() -> Result<()> {
+    // The two archives would have different key ids.
+    if duramen_tests::needs_full_tier() || !duramen_tests::test_key_variables().is_empty() {
+        return Ok(());
+    }
+    let machine = Machine::start(PURGING)?;
+    machine.append()?;
+    machine.run("duramen-archiver copy --follow --once --to ./west")?;
+    purge_wal(&machine)?;
+    machine.run(
+        "duramen-archiver copy --detach --yes --archive ./west
+         systemctl stop duramen; rm -r archive; mv west archive; systemctl start duramen",
+    )?;
+    let check = super::blocks("second-archive.md", "Replace a lost bucket", "sh")?.pop().unwrap_or_default();
+    let output = machine.fail(&check, "archive flush", 1)?;
+    ensure!(output.contains("read --from") && output.contains("cluster --latest"), "{output}");
+    Ok(())
+}
+
+#[test]
 fn flush_and_health_fail_if_the_wal_lacks_the_lost_records() -> Result<()> {
     if duramen_tests::needs_full_tier() {
         return Ok(());

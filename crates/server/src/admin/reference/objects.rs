@@ -201,6 +201,16 @@ pub(super) const ALL: &[(&str, &str, &[Field])] = &[
         ("closed_through", "integer or null", "The closed timestamp, which is the hybrid time that `--latest` restores to."),
         ("shards", "array of [ArchivedShard](#archivedshard)", "The progress of each shard."),
         ("maintenance", "[Maintenance](#maintenance)", "The state of merging. The response to a flush omits it."),
+        ("second_archives", "array of [SecondArchive](#secondarchive)", "The second archives that report to this one. The response to a flush omits them."),
+    ]),
+    ("SecondArchive", "The last report of a [second archive](../operations/second-archive.md).", &[
+        ("name", "string", "The name that the copy service was given with `--report`."),
+        ("url", "string", "The copy's location."),
+        ("reported", "integer", "The time of the report."),
+        ("overdue", "boolean", "Whether that is more than three hours ago. A running service reports every hour."),
+        ("recovery_point", "integer", "The copy's recovery point at that time."),
+        ("lag_seconds", "integer", "How far it was behind then."),
+        ("problem", "string or null", "What needed an operator then."),
     ]),
     ("Maintenance", "Whether the archive is merged, and the result of its last completed maintenance run.", &[
         ("merging", "boolean or null", "Whether merging is enabled. It is `null` until the node has read the archive."),
@@ -346,7 +356,8 @@ fn documented_fields_match_the_status_types() {
     assert_fields::<status::WindowStatus>(&[]);
     assert_fields::<status::RescuedStream>(&[]);
     assert_fields::<status::AcceptedTailLoss>(&[]);
-    assert_fields::<status::ArchiveStatus>(&["maintenance"]);
+    assert_fields::<status::ArchiveStatus>(&["maintenance", "second_archives"]);
+    assert_fields::<duramen_api::SecondArchive>(&[]);
     assert_fields::<duramen_api::Maintenance>(&[]);
     assert_fields::<status::ArchiveTrouble>(&[]);
     assert_fields::<status::ArchivedShard>(&[]);

@@ -2,7 +2,7 @@
 
 /** @import { Tone } from "../components.js" */
 /** @import { Route } from "../route.js" */
-/** @import { ArchiveStatus, Encryption, Maintenance, Recovery } from "../types.js" */
+/** @import { ArchiveStatus, Encryption, Maintenance, Recovery, SecondArchive } from "../types.js" */
 import { Api, ApiError, orError } from "../api.js";
 import { badge, card, facts, failure, muted, state } from "../components.js";
 import { h } from "../dom.js";
@@ -119,6 +119,7 @@ export async function backupState(route, hasMajority = true) {
         ? lag
         : [badge("danger", "Failing"), status.lag_seconds > 0 && lag, errors.slice(0, 3).map((message) => h("p", {}, sentence(message)))],
     ],
+    ["Second archive", status.second_archives.length > 0 && status.second_archives.map(secondArchive)],
     ["Mirrors of Kafka", mirrors.length > 0 && describeMirrors(route, mirrors)],
     ["Restorable", known ? range(known, isDoubtful) : unknown()],
     ["Recovery time", known ? recoveryTime(known) : unknown()],
@@ -140,6 +141,7 @@ export async function backupState(route, hasMajority = true) {
 function assess(status, recovery, hasMajority) {
   if (!hasMajority) return ["warning", "Paused"];
   if (status.lag_seconds > LATE_SECONDS) return ["warning", "Behind"];
+  if (status.second_archives.some(({ overdue, problem }) => overdue || problem)) return ["warning", "Second archive behind"];
   if (recovery?.latest === null) return ["neutral", "Starting"];
   return recovery ? ["ok", "Healthy"] : ["neutral", "Unknown"];
 }
@@ -152,6 +154,13 @@ function range({ earliest, latest }, isDoubtful) {
   if (!earliest || !latest) return "Nothing has been archived yet.";
   const times = `from ${dateTime(earliest)} to ${dateTime(latest)}`;
   return isDoubtful ? [badge("danger", "In doubt"), `The history runs ${times}, but a restore may fail.`] : `Any moment ${times}.`;
+}
+
+/** @param {SecondArchive} copy */
+function secondArchive({ name, reported, overdue, lag_seconds, problem }) {
+  const text = `${name}: ${duration(lag_seconds)} behind, reported ${ago(reported)}.`;
+  if (overdue) return h("p", {}, badge("danger", "No report"), `${text} Its copy service may have stopped.`);
+  return problem ? h("p", {}, badge("danger", "Stalled"), `${text} ${sentence(problem)}`) : h("p", {}, text);
 }
 
 /** @param {Recovery} recovery */

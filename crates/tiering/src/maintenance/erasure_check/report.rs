@@ -1,5 +1,6 @@
 //! The result of an erasure check.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::mem::discriminant;
 
@@ -68,6 +69,12 @@ pub enum ErasureCause {
         branch: BranchName,
         restored: HybridTime,
     },
+    /// This is an attached copy, whose horizon can't reach the checked time yet.
+    #[doc(hidden)]
+    CopyLimit {
+        limit: HybridTime,
+        reason: String,
+    },
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -99,6 +106,10 @@ pub struct ErasureReport {
     /// The topics whose tombstones, or whose partitioning, were not checked on request.
     pub ignored_tombstones: Vec<String>,
     pub ignored_partitioning: Vec<String>,
+    /// The URLs of the second archives that report to this one, by name. They need their own erasure and check.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub second_archives: BTreeMap<BranchName, String>,
 }
 
 impl ErasureCause {
@@ -169,6 +180,10 @@ impl fmt::Display for ErasureCause {
                  erase before a later time",
                 when::format(*restored)
             ),
+            Self::CopyLimit { reason, .. } => write!(
+                f,
+                "this copy's retention horizon can't reach that time, because {reason}; erase the source first, and let the copy service run"
+            ),
             Self::StrayFile => f.write_str("unknown files or interrupted uploads may hold any records; delete them"),
             Self::RetentionWindow => f.write_str("the retention window still covers deleted records; wait, or run `duramen-archiver erase --before TIME`"),
             Self::Branch { branch } => write!(
@@ -223,6 +238,9 @@ impl fmt::Display for ErasureReport {
             if !topics.is_empty() {
                 write!(f, "\nnote: the check has ignored the {what} of {}", topics.join(", "))?;
             }
+        }
+        for (name, url) in &self.second_archives {
+            write!(f, "\nnote: the second archive {name} at {url} was not checked; erase and check it next")?;
         }
         if self.judged_at > self.before {
             write!(

@@ -1,0 +1,38 @@
+//! `expire --extend-locks`.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use duramen_archive::Store;
+use duramen_archive::object_lock::{LockMode, LockReport, extend_locks};
+use duramen_text::progress::ProgressDisplay;
+use duramen_text::when;
+use duramen_types::counted;
+
+pub async fn run(store: &Store, dry_run: bool, json: bool) -> anyhow::Result<()> {
+    let display = ProgressDisplay::new("locking");
+    let report = extend_locks(store, dry_run, &|| display.advance(1, 0)).await;
+    drop(display);
+    let report = report.context("cannot extend the locks")?;
+    if json {
+        return crate::print_line(&serde_json::json!({ "locks": report, "dry_run": dry_run }).to_string());
+    }
+    let LockReport { mode, period_seconds, objects, extended, weaker, locked_until } = report;
+    if weaker > 0 {
+        eprintln!(
+            "warning: {} had a governance lock, which stays in that mode; to have only compliance locks, start a copy in a new prefix",
+            counted(weaker, "object")
+        );
+    }
+    let mode = if mode == LockMode::Compliance { "compliance" } else { "governance" };
+    let period = when::format_days(Duration::from_secs(period_seconds));
+    let amount = format!("{extended} of {} to {period}, in {mode} mode", counted(objects, "object"));
+    crate::print_line(&if dry_run {
+        format!("would extend the locks of {amount}; add --delete to apply")
+    } else {
+        format!(
+            "extended the locks of {amount}; all are locked until at least {:.10}",
+            when::format(locked_until)
+        )
+    })
+}

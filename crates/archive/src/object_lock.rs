@@ -1,0 +1,261 @@
+//! Keeps Object Lock on every object of an archive. A bucket's default lock lapses after one period, but restores need old objects too.
+//!
+//! An object is locked for a full period again each time its age passes a multiple of half the period. So a daily run does a small share,
+//! and every object stays locked for at least half a period after the last completed run. `_locks/{number}` records that run. All times
+//! come from the store, because a compliance lock can't be shortened.
+
+use bytes::Bytes;
+use duramen_types::HybridTime;
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::{Deserialize, Serialize};
+
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
+use crate::paths::{CHECKS, DocumentKey, LOCKS};
+pub use crate::store::retention::LockMode;
+use crate::store::retention::{DefaultRetention, RetentionClient};
+use crate::{Error, FormatError, Identity, Store};
+
+const DOCUMENT: Document = Document { format: "duramen-lock-extension", oldest: 1, version: 1 };
+const MAX_CONCURRENT_OBJECTS: usize = 32;
+/// One odd object must not cost the others their locks, but a missing permission ends the run after this many.
+const MAX_FAILURES: usize = 256;
+
+#[derive(Debug, thiserror::Error)]
+pub enum LockError {
+    #[error("only an s3:// archive with credentials has Object Lock")]
+    NotS3,
+    #[error(
+        "the bucket has no default retention period, so new objects aren't locked; enable Object Lock with a default mode and period"
+    )]
+    NoDefault,
+    #[error(
+        "the object store denied a request about Object Lock ({reason}); grant s3:GetBucketObjectLockConfiguration on the bucket, and \
+         s3:GetObjectRetention and s3:PutObjectRetention on the prefix"
+    )]
+    Denied { reason: String },
+    #[error(transparent)]
+    Archive(#[from] Error),
+}
+
+impl LockError {
+    fn of_lock_request(error: Error) -> Self {
+        match error {
+            Error::Denied { reason, .. } => Self::Denied { reason },
+            error => Self::Archive(error),
+        }
+    }
+}
+
+/// The record of a completed run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Extension {
+    /// The store's time at the start of the run.
+    pub time: HybridTime,
+    pub mode: LockMode,
+    pub period_seconds: u64,
+}
+
+impl Extension {
+    /// Whether this run has to extend an object that was stored at `modified`. `last` is the previous run.
+    fn is_due(&self, last: Option<&Self>, modified: Option<HybridTime>) -> bool {
+        let (Some(last), Some(modified)) = (last, modified) else { return true };
+        if (last.mode, last.period_seconds) != (self.mode, self.period_seconds) || last.time > self.time {
+            return true;
+        }
+        let half_periods = |time: HybridTime| time.since(modified).as_secs() / (self.period_seconds / 2);
+        half_periods(self.time) > half_periods(last.time)
+    }
+
+    /// Returns the number of the last record, and that record unless it is unreadable.
+    async fn last(store: &Store) -> crate::Result<(u64, Option<Self>)> {
+        let listed = store.list(LOCKS, None);
+        let number = listed.try_fold(0, async |last, object| match DocumentKey::parse(&object.path) {
+            Some(DocumentKey::LockExtension(number)) => Ok(number),
+            _ => Ok(last),
+        });
+        let number = number.await?;
+        match store.read_document(&DocumentKey::LockExtension(number), MAX_DOCUMENT_BYTES, Self::decode).await
+        {
+            Err(error) if error.is_unreadable() => Ok((number, None)),
+            read => Ok((number, read?)),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        DOCUMENT.encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        Ok(DOCUMENT.decode(bytes)?)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct LockReport {
+    pub mode: LockMode,
+    pub period_seconds: u64,
+    /// All objects of the archive, and those that were extended, or would be in a dry run.
+    pub objects: u64,
+    pub extended: u64,
+    /// The extended objects that keep a governance lock, although the bucket's default is now compliance mode.
+    pub weaker: u64,
+    /// Every object is locked at least until this time, unless this was a dry run.
+    pub locked_until: HybridTime,
+}
+
+enum Outcome {
+    NotDue,
+    Extended(LockMode),
+    Failed(Error),
+}
+
+/// When the last completed run of [`extend_locks`] began.
+pub async fn last_extension(store: &Store) -> crate::Result<Option<HybridTime>> {
+    Ok(Extension::last(store).await?.1.map(|run| run.time))
+}
+
+/// Extends the locks that are due, and records the run. A dry run only counts them. `observer` is called for each extended object.
+///
+/// It reads no history, so it also works in a damaged archive. After an error, the next run repeats the work.
+pub async fn extend_locks(
+    store: &Store,
+    dry_run: bool,
+    observer: &(dyn Fn() + Sync),
+) -> Result<LockReport, LockError> {
+    let client = RetentionClient::open(store).await?.ok_or(LockError::NotS3)?;
+    // A wrong prefix must not get locks that nobody can remove.
+    Identity::open(store).await?;
+    let default = client.default_retention().await.map_err(LockError::of_lock_request)?;
+    let DefaultRetention { mode, period, now } = default.ok_or(LockError::NoDefault)?;
+    let run = Extension { time: now, mode, period_seconds: period.as_secs() };
+    let (number, last) = Extension::last(store).await?;
+    let locked_until = now.after(period / 2);
+    let mut report = LockReport {
+        mode,
+        period_seconds: period.as_secs(),
+        objects: 0,
+        extended: 0,
+        weaker: 0,
+        locked_until,
+    };
+    let until = now.after(period);
+    let client = &client;
+    let mut results = store
+        .list_modified("")
+        .err_into()
+        .map_ok(|(object, modified)| async move {
+            let is_own = object.key.is_some() || DocumentKey::parse(&object.path).is_some();
+            if !is_own || object.path.starts_with(CHECKS) {
+                return Ok::<_, LockError>(None);
+            }
+            if !run.is_due(last.as_ref(), modified) {
+                return Ok(Some(Outcome::NotDue));
+            }
+            if dry_run {
+                return Ok(Some(Outcome::Extended(mode)));
+            }
+            let extended = extend(client, &object.path, mode, until).await;
+            observer();
+            Ok(Some(extended.map_or_else(Outcome::Failed, Outcome::Extended)))
+        })
+        .try_buffer_unordered(MAX_CONCURRENT_OBJECTS)
+        .boxed();
+    let mut failures = Vec::new();
+    while failures.len() < MAX_FAILURES
+        && let Some(outcome) = results.try_next().await?
+    {
+        report.objects += u64::from(outcome.is_some());
+        match outcome {
+            Some(Outcome::Extended(found)) => {
+                report.extended += 1;
+                report.weaker += u64::from(found == LockMode::Governance && mode == LockMode::Compliance);
+            }
+            Some(Outcome::Failed(error)) => failures.push(error),
+            Some(Outcome::NotDue) | None => {}
+        }
+    }
+    if let Some(first) = failures.into_iter().next() {
+        return Err(LockError::of_lock_request(first));
+    }
+    if !dry_run {
+        // A concurrent run may have taken the number, and has then done the same work.
+        store.ensure_document(&DocumentKey::LockExtension(number.saturating_add(1)), run.encode()).await?;
+    }
+    Ok(report)
+}
+
+/// Returns the mode of the object's lock.
+async fn extend(
+    client: &RetentionClient<'_>,
+    path: &str,
+    mode: LockMode,
+    until: HybridTime,
+) -> crate::Result<LockMode> {
+    let rejection = match client.set_retention(path, mode, until).await {
+        // Expiry has deleted it since the listing.
+        Ok(()) | Err(Error::Missing(_)) => return Ok(mode),
+        Err(rejection @ (Error::Denied { .. } | Error::Refused { .. })) => rejection,
+        Err(error) => return Err(error),
+    };
+    // The object is newer than this run, or the bucket had another default. A store changes the mode of a lock only for someone who may
+    // also remove it, so the lock keeps its mode.
+    let Ok(Some((found_mode, found_until))) = client.retention(path).await else { return Err(rejection) };
+    if found_until < until {
+        client.set_retention(path, found_mode, until).await?;
+    }
+    Ok(found_mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+
+    fn day(number: u32) -> HybridTime {
+        HybridTime::ZERO.after(DAY * number)
+    }
+
+    fn run(on: u32, period_days: u32) -> Extension {
+        Extension { time: day(on), mode: LockMode::Governance, period_seconds: (DAY * period_days).as_secs() }
+    }
+
+    #[test]
+    fn object_stays_locked_for_half_a_period_after_every_run() {
+        for days_between_runs in [1, 2, 7, 14] {
+            let stored = 3;
+            let mut locked_until = day(stored + 30);
+            let mut last = run(1, 30);
+            let mut extensions = 0;
+            for today in (stored..400).step_by(days_between_runs) {
+                let this = run(today, 30);
+                assert!(locked_until > this.time, "the lock has lapsed on day {today}");
+                if this.is_due(Some(&last), Some(day(stored))) {
+                    locked_until = day(today + 30);
+                    extensions += 1;
+                }
+                assert!(locked_until >= day(today + 15), "on day {today}");
+                last = this;
+            }
+            assert!(
+                (25..=26).contains(&extensions),
+                "{extensions} with a run every {days_between_runs} days"
+            );
+        }
+    }
+
+    #[test]
+    fn every_object_is_due_without_a_comparable_record() {
+        let this = run(11, 30);
+        let young = Some(day(9));
+        assert!(!this.is_due(Some(&run(10, 30)), young));
+        assert!(this.is_due(None, young));
+        assert!(this.is_due(Some(&run(10, 30)), None));
+        assert!(this.is_due(Some(&run(10, 7)), young));
+        assert!(this.is_due(Some(&run(500, 30)), young));
+        assert!(this.is_due(Some(&Extension { mode: LockMode::Compliance, ..run(10, 30) }), young));
+    }
+}
