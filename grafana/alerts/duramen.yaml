@@ -524,3 +524,84 @@ groups:
         annotations:
           summary: "The table {{ $labels.table }} on {{ $labels.instance }} gets unusable records ({{ $labels.reason }})"
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#table-unhealthy
+
+  # Give each copy service its own `cluster` label. The archive alerts above then cover its maintenance, verifications and drills too.
+  - name: duramen-copy
+    rules:
+      - alert: DuramenCopyDown
+        expr: up{job="duramen-copy"} == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The copy service on {{ $labels.instance }} is down"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyMissing
+        # A target that service discovery has dropped has no `up` series.
+        expr: count by (cluster) (last_over_time(up{job="duramen-copy"}[1d])) unless count by (cluster) (up{job="duramen-copy"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus no longer has a target for the copy service{{ with $labels.cluster }} of {{ . }}{{ end }}"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyBehind
+        # Two services may overlap, so the lower lag counts.
+        expr: min by (cluster) (duramen_copy_lag_seconds) > 300
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The second archive{{ with $labels.cluster }} {{ . }}{{ end }} is more than five minutes behind its source"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyStalled
+        expr: max by (cluster, state) (duramen_copy_branches{state=~"stalled|deletion_differs"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A branch of the second archive{{ with $labels.cluster }} {{ . }}{{ end }} needs an operator ({{ $labels.state }})"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyRestored
+        # The total is stored in the copy, so this also sees a restore that a new process has copied before its first scrape.
+        expr: max by (cluster) (duramen_copy_restores_total) > min by (cluster) (min_over_time(duramen_copy_restores_total[1d]))
+        labels:
+          severity: critical
+        annotations:
+          summary: "The second archive{{ with $labels.cluster }} {{ . }}{{ end }} has copied a cluster restore of its source"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyFlooded
+        # It compares the last day with the week before, and needs that much history.
+        expr: >-
+          sum by (cluster) (increase(duramen_copy_bytes_total[1d])) > 2^30
+          and sum by (cluster) (increase(duramen_copy_bytes_total[1d])) > 4 * sum by (cluster) (increase(duramen_copy_bytes_total[7d] offset 1d)) / 7
+          and count by (cluster) (duramen_copy_bytes_total offset 7d)
+        labels:
+          severity: warning
+        annotations:
+          summary: "The second archive{{ with $labels.cluster }} {{ . }}{{ end }} has received four times its usual daily bytes"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyLocksOld
+        expr: time() - max by (cluster) (duramen_copy_lock_extension_timestamp_seconds > 0) > 259200
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The locks of the second archive{{ with $labels.cluster }} {{ . }}{{ end }} have not been extended for three days"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive
+
+      - alert: DuramenCopyReportsProblem
+        # The nodes export this, for sites that don't scrape the copy service. Each reads the reports at its own time.
+        expr: min by (cluster, copy) (duramen_second_archive_failing) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The second archive {{ $labels.copy }}{{ with $labels.cluster }} of cluster {{ . }}{{ end }} reports a problem, or has stopped reporting"
+          runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#second-archive

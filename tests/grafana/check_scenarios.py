@@ -174,6 +174,26 @@ SCENARIOS = [
         },
     ),
     Scenario(
+        "two copy services overlap, and one node has read a newer report",
+        {
+            "duramen_copy_lag_seconds": "90 2",
+            'duramen_copy_recovery_point_timestamp_seconds{branch="main"}': "200 293",
+            'duramen_copy_branches{state="following"}': "2 2",
+            'duramen_copy_branches{state="stalled"}': "0 0",
+            "duramen_copy_bytes_total": "0+60 0+120",
+            'duramen_second_archive_lag_seconds{copy="west"}': "4 4",
+            'duramen_second_archive_report_timestamp_seconds{copy="west"}': "100 240",
+        },
+        {
+            "archive/Copy lag": [{"": 2}],
+            "archive/Copy recovery point age": [{"": 7}],
+            "archive/Copied branches": [{'state="following"': 2}],
+            "archive/Copied bytes": [{"": 3}],
+            "archive/Reported copy lag": [{'copy="west"': 4}],
+            "archive/Copy report age": [{'copy="west"': 60}],
+        },
+    ),
+    Scenario(
         "an isolated node has an old view of a mirror",
         {
             'duramen_mirror_sync_point_age_seconds{tenant="acme",mirror="prod"}': "900 7 8",

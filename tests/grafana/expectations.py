@@ -301,7 +301,9 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     "overview/Streams by tenant": [tenant_streams],
     "overview/Records by tenant": [tenant_records],
     "overview/Slowest cursor by tenant": [slowest_cursors],
-    # These clusters have no replication factor, and no table followers.
+    # These clusters have no replication factor, no second archive and no table followers.
+    **{f"archive/{title}": [no_series] for title in ["Copy lag", "Copy recovery point age", "Copied branches", "Copied bytes"]},
+    **{f"archive/{title}": [no_series] for title in ["Reported copy lag", "Copy report age"]},
     **{f"overview/{title}": [no_series] for title in ["Shards per node", "Leaders per node", "Shard moves"]},
     **{f"log/Mirror {title}": [no_series] for title in ["sync point age", "skips", "changes", "losses"]},
     **{f"log/Table {title}": [no_series] for title in ["state", "lag", "backlog", "size"]},

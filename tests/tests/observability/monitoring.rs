@@ -64,6 +64,12 @@ fn is_placement_query(query: &str) -> bool {
     query.contains("duramen_placement_shards") || query.contains("duramen_placement_moves")
 }
 
+fn is_copy_query(query: &str) -> bool {
+    query.contains("duramen_copy_")
+        || query.contains("duramen-copy")
+        || query.contains("duramen_second_archive_")
+}
+
 fn is_mirror_query(query: &str) -> bool {
     query.contains("duramen_mirror_")
 }
@@ -74,9 +80,17 @@ fn is_table_query(query: &str) -> bool {
 
 /// Whether the query has data on any node.
 fn is_basic_query(query: &str) -> bool {
-    ![is_cluster_query, is_kafka_query, is_mirror_query, is_optional, is_placement_query, is_table_query]
-        .iter()
-        .any(|needs_more| needs_more(query))
+    ![
+        is_cluster_query,
+        is_copy_query,
+        is_kafka_query,
+        is_mirror_query,
+        is_optional,
+        is_placement_query,
+        is_table_query,
+    ]
+    .iter()
+    .any(|needs_more| needs_more(query))
 }
 
 /// Whether the query only has data on nodes with a Kafka port.
@@ -255,7 +269,16 @@ fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     let rules = text("grafana/alerts/duramen.yaml");
     let names: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() >= 11, "{names:?}");
-    let files = ["duramen.yaml", "ages.yaml", "mirrors.yaml", "replicas.yaml", "tables.yaml", "weeks.yaml"];
+    let files = [
+        "duramen.yaml",
+        "ages.yaml",
+        "copies.yaml",
+        "copies_for_days.yaml",
+        "mirrors.yaml",
+        "replicas.yaml",
+        "tables.yaml",
+        "weeks.yaml",
+    ];
     let cases = files.map(|file| text(&format!("grafana/alerts/tests/{file}"))).concat();
     for name in &names {
         for how in ["fires", "is silent"] {
