@@ -14,7 +14,8 @@ Object = dict[str, Any]
 URL = "https://127.0.0.1:6443"
 # Without the node lifecycle controller, the machines need no heartbeats.
 CONTROLLERS = (
-    "serviceaccount,statefulset,job,disruption,endpointslice,garbagecollector,persistentvolume-binder,pvc-protection,ephemeral-volume"
+    "serviceaccount,statefulset,deployment,replicaset,job,disruption,endpointslice,garbagecollector,"
+    "persistentvolume-binder,pvc-protection,ephemeral-volume"
 )
 # Zone a has spare machines, so only the chart's constraint keeps a majority out of it.
 MACHINES = ["a1", "a2", "a3", "a4", "b1", "b2", "c1"]

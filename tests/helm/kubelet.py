@@ -103,7 +103,7 @@ class Pod:
         variables = {"AWS_EC2_METADATA_DISABLED": "true"}
         for source in self.container.get("envFrom", []):
             variables |= self._secret(source["secretRef"]["name"])
-        for entry in self.container["env"]:
+        for entry in self.container.get("env", []):
             if "valueFrom" in entry:
                 variables[entry["name"]] = fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
             else:
@@ -129,7 +129,7 @@ class Pod:
         if secret := volume.get("secret"):
             directory, data = self.directory / volume["name"], self._secret(secret["secretName"])
             (directory / "..data").mkdir(parents=True)
-            for item in secret["items"]:
+            for item in secret.get("items") or [{"key": key, "path": key} for key in data]:
                 file = directory / item["path"]
                 file.symlink_to(f"..data/{item['path']}")
                 file.write_text(data[item["key"]])

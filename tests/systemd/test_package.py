@@ -310,3 +310,24 @@ def test_mirror_runs_as_the_manual_says(node: Machine) -> None:
     wait_until("the record is copied", lambda: "copied" in node.run("duramenctl read mirrored 2>/dev/null || true"))
     node.run("systemctl disable --now duramen-mirror@prod; systemctl stop source")
     assert "stopped" in node.run("duramenctl mirror status prod")
+
+
+def test_copy_service_runs_as_the_manual_says(node: Machine) -> None:
+    """Two plain archives in one bucket stand in for the accounts."""
+    node.run("duramenctl archive flush")
+    source = node.run(f'. {ENVIRONMENT}; echo "$DURAMEN_ARCHIVE"').strip()
+    copy = f"{source}-copy"
+    profile = "".join(f"{name.lower()} = {value}\n" for name, value in STORE_ENVIRONMENT.items()).replace("aws_endpoint", "endpoint")
+    node.write("/var/tmp/aws.conf", f"[profile east]\n{profile}")
+    node.run("cd /var/tmp; rm -f east.key west.key; touch east.key; duramen-archiver key generate west.key")
+    commands = (
+        code_blocks("docs/operations/second-archive.md")["systemd"][0].replace("s3://east/log", source).replace("s3://west/log", copy)
+    )
+    credentials = "".join(f"{name}={value}\n" for name, value in STORE_ENVIRONMENT.items())
+    node.run("cd /var/tmp\n" + re.sub(r"DURAMEN_ARCHIVE__KEY=.*\n", credentials, commands))
+    health = r"""bash -c 'exec 3<>/dev/tcp/127.0.0.1/7704; printf "GET /health HTTP/1.0\r\n\r\n" >&3; cat <&3' || true"""
+    wait_until("the copy has caught up", lambda: "200 OK" in node.run(health))
+    in_copy = f"set -a; . {ENVIRONMENT}; DURAMEN_ARCHIVE={copy} DURAMEN_ARCHIVE__KEY=file:/var/tmp/west.key"
+    assert len(node.run(f"{in_copy}; duramen-restore export orders --latest 2>/dev/null").splitlines()) == len(RECORDS)
+    node.run("systemctl disable --now duramen-copy@west")
+    assert node.show("Result", "duramen-copy@west") == "success"

@@ -1,6 +1,6 @@
 # See docs/operations/kubernetes.md. Every value whose name ends in "Secret" names an existing Secret in the release's namespace.
 
-# The number of nodes: 1, 3 or 5, or up to 50 with a replication factor.
+# The number of nodes: 1, 3 or 5, or up to 50 with a replication factor. A release with a second archive may have 0.
 replicas: 3
 # The number of nodes that have each shard: all, 3 or 5. With 3 or 5, more nodes add capacity. See docs/operations/scaling.md.
 # A cluster that already runs also needs `duramenctl cluster set-replicas`.
@@ -124,11 +124,30 @@ expiry:
   windowDays: 30
   # Merges small objects, which release 0.3.0 can't read. Without `enabled`, the job sets no window. See docs/operations/maintenance.md.
   merge: false
+  # Extends the locks of a bucket with Object Lock. It also enables the job.
+  extendLocks: false
   # Keep it daily, because one run advances the retention horizon by at most two days.
   schedule: "43 3 * * *"
   # Expiry has its own credentials and service account, because only expiry may delete objects.
   credentialsSecret: ""
   serviceAccountAnnotations: {}
+
+# Makes `archive` a second archive, which follows copy.source. The jobs above then run on the copy. See docs/operations/second-archive.md.
+copy:
+  enabled: false
+  # The first archive, such as s3://bucket/prefix?profile=source
+  source: ""
+  # Its keys become files in /etc/duramen/source. The key `config` is an AWS configuration file with the source's profile.
+  sourceSecret: ""
+  # The key of an encrypted source, such as file:/etc/duramen/source/archive.key or aws-kms:ARN.
+  sourceKey: ""
+  # The name under which the source's nodes show this copy. It needs the permission to create objects under verdicts/copies/ there.
+  report: ""
+  # The service has its own credentials for the copy and its own service account, because it writes objects that nodes may not.
+  credentialsSecret: ""
+  serviceAccountAnnotations: {}
+  # The default is jobResources.
+  resources: {}
 
 # Table followers by name, each with its own pod and volume. See docs/operations/table-service.md.
 tables: {}

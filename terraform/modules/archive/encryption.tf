@@ -33,3 +33,12 @@ resource "aws_kms_key" "archive" {
     ignore_changes = [is_enabled]
   }
 }
+
+# For the roles in other_accounts.tf.
+resource "aws_kms_grant" "other_account" {
+  count = length(local.grants)
+
+  key_id            = local.grants[count.index].arn
+  grantee_principal = local.grants[count.index].role
+  operations        = local.grants[count.index].operations
+}

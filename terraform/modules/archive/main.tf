@@ -54,6 +54,23 @@ locals {
     },
   ]
 
+  # For `expire --extend-locks`. Nobody can shorten a compliance lock, so the condition bounds the damage of a stolen role.
+  lock_statements = [for statement in [
+    {
+      Sid      = "ReadLocks"
+      Effect   = "Allow"
+      Action   = ["s3:GetBucketObjectLockConfiguration", "s3:GetObjectRetention"]
+      Resource = [local.bucket_arn, local.objects]
+    },
+    {
+      Sid       = "ExtendLocks"
+      Effect    = "Allow"
+      Action    = "s3:PutObjectRetention"
+      Resource  = local.objects
+      Condition = { NumericLessThanEquals = { "s3:object-lock-remaining-retention-days" = tostring(var.object_lock_days + 1) } }
+    },
+  ] : statement if var.object_lock_days > 0]
+
   node_policy = {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, [
@@ -79,7 +96,7 @@ locals {
         Effect = "Deny"
         Action = "s3:PutObject"
         Resource = [
-          for key in ["_floors/*", "*/shard-*/expired/*", "*/shard-*/merged/*", "moved.json", "pending.json", "_aborts/*"] :
+          for key in ["_floors/*", "*/shard-*/expired/*", "*/shard-*/merged/*", "moved.json", "pending.json", "_aborts/*", "_copy/*", "_locks/*"] :
           "${local.bucket_arn}/${var.prefix}/${key}"
         ]
       },
@@ -104,7 +121,7 @@ locals {
         Action   = "s3:DeleteObject"
         Resource = local.objects
       },
-    ], local.never_restore_statements, local.key_statements, local.archive_key_statements.Decrypt)
+    ], local.lock_statements, local.never_restore_statements, local.key_statements, local.archive_key_statements.Decrypt)
   }
 
   restore_policy = {
@@ -124,6 +141,14 @@ locals {
           for suffix in ["", "-*????????t??????-??????*"] :
           "${local.bucket_arn}/${var.prefix}/branches/${var.cluster_branch}${suffix}-restore-???.json"
         ]
+        Condition = { Null = { "s3:if-none-match" = "false" } }
+      },
+      {
+        # This object makes a second archive an ordinary one. Every other archive has it already.
+        Sid       = "DetachTheCopy"
+        Effect    = "Allow"
+        Action    = "s3:PutObject"
+        Resource  = "${local.bucket_arn}/${var.prefix}/archive.json"
         Condition = { Null = { "s3:if-none-match" = "false" } }
       },
       {
@@ -242,7 +267,7 @@ resource "aws_s3_bucket_object_lock_configuration" "archive" {
 
   rule {
     default_retention {
-      mode = "GOVERNANCE"
+      mode = var.object_lock_mode
       days = var.object_lock_days
     }
   }
@@ -263,7 +288,7 @@ resource "aws_s3_bucket_policy" "archive" {
 
   policy = jsonencode({
     Version = "2012-10-17"
-    Statement = [
+    Statement = concat([
       {
         Sid       = "TlsOnly"
         Effect    = "Deny"
@@ -280,7 +305,7 @@ resource "aws_s3_bucket_policy" "archive" {
         Action    = ["s3:DeleteObject", "s3:DeleteObjectVersion"]
         Resource  = "${local.bucket_arn}/${var.prefix}/_keys/*"
       },
-    ]
+    ], local.reader_statements, local.writer_statements)
   })
 
   depends_on = [aws_s3_bucket_public_access_block.archive]

@@ -42,3 +42,8 @@ output "verify_policy_arn" {
   description = "IAM policy for `duramen-restore verify` and `drill`. It allows reading the archive and storing their reports."
   value       = aws_iam_policy.verify.arn
 }
+
+output "node_policy_json" {
+  description = "The text of the node policy, for the roles in `writer_arns`, which belong to another account."
+  value       = jsonencode(local.node_policy)
+}

@@ -64,13 +64,46 @@ variable "old_version_days" {
 }
 
 variable "object_lock_days" {
-  description = "Object Lock retention in days (governance mode), or 0 for none. It protects objects from accidental deletion, even by an administrator. It must be shorter than the age at which archive expiry deletes objects. Set it only on a new bucket."
+  description = "Object Lock retention in days, or 0 for none. An object loses its lock after that time, unless `expire --extend-locks` runs daily. Set it only on a new bucket."
   type        = number
   default     = 0
 
   validation {
     condition     = var.object_lock_days >= 0 && floor(var.object_lock_days) == var.object_lock_days
     error_message = "The value must be a whole number of days, or 0 to disable Object Lock."
+  }
+}
+
+variable "object_lock_mode" {
+  description = "Mode of Object Lock. An administrator can lift a GOVERNANCE lock, but nobody can lift a COMPLIANCE lock."
+  type        = string
+  default     = "GOVERNANCE"
+
+  validation {
+    condition     = contains(["GOVERNANCE", "COMPLIANCE"], var.object_lock_mode)
+    error_message = "The mode must be GOVERNANCE or COMPLIANCE."
+  }
+}
+
+variable "reader_arns" {
+  description = "ARNs of roles in other accounts that may read and decrypt the archive, and store the reports of a second archive. Pass the `service_role_arn` output of the second-archive module."
+  type        = list(string)
+  default     = []
+
+  validation {
+    condition     = alltrue([for arn in var.reader_arns : can(regex("^arn:[a-z-]+:iam::[0-9]{12}:(role|user)/.", arn))])
+    error_message = "Each value must be the ARN of an IAM role or user."
+  }
+}
+
+variable "writer_arns" {
+  description = "ARNs of node roles in other accounts that get the node's access, after their own bucket is lost."
+  type        = list(string)
+  default     = []
+
+  validation {
+    condition     = alltrue([for arn in var.writer_arns : can(regex("^arn:[a-z-]+:iam::[0-9]{12}:(role|user)/.", arn))])
+    error_message = "Each value must be the ARN of an IAM role or user."
   }
 }
 

@@ -38,7 +38,7 @@ resource "aws_ecs_task_definition" "expiry" {
   container_definitions = jsonencode([merge(local.container, local.restore, local.logs["expire"], {
     name       = "expire"
     entryPoint = ["/usr/bin/duramen-archiver"]
-    command    = concat(["expire"], local.expiry_window == null ? [] : ["--window", local.expiry_window], var.expiry.merge ? ["--merge"] : [], ["--delete", "--yes"])
+    command    = concat(["expire"], local.expiry_window == null ? [] : ["--window", local.expiry_window], var.expiry.merge ? ["--merge"] : [], var.expiry.extend_locks ? ["--extend-locks"] : [], ["--delete", "--yes"])
     secrets    = [for name, arn in var.expiry.secrets : { name = name, valueFrom = arn }]
   })])
 

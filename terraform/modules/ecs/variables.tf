@@ -113,13 +113,13 @@ variable "verify_policy_arns" {
 }
 
 variable "expiry" {
-  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. It also sets `archive.recovery_window`. With `merge`, the task also merges small objects, which release 0.3.0 can't read, and `window_days` may be unset. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. The task receives `secrets` of this object instead of the node's. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
-  type        = object({ window_days = optional(number), merge = optional(bool, false), policy_arn = string, secrets = optional(map(string), {}) })
+  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. It also sets `archive.recovery_window`. With `merge`, the task also merges small objects, which release 0.3.0 can't read, and `window_days` may be unset. Set `extend_locks` if the bucket has Object Lock. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. The task receives `secrets` of this object instead of the node's. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
+  type        = object({ window_days = optional(number), merge = optional(bool, false), extend_locks = optional(bool, false), policy_arn = string, secrets = optional(map(string), {}) })
   default     = null
 
   validation {
-    condition     = var.expiry == null || try(var.expiry.merge && var.expiry.window_days == null, false) || can(regex("^[1-9][0-9]{0,3}$", var.expiry.window_days))
-    error_message = "The window_days attribute must be a whole number from 1 to 9999. It may be unset only with merge."
+    condition     = var.expiry == null || try((var.expiry.merge || var.expiry.extend_locks) && var.expiry.window_days == null, false) || can(regex("^[1-9][0-9]{0,3}$", var.expiry.window_days))
+    error_message = "The window_days attribute must be a whole number from 1 to 9999. It may be unset only with merge or extend_locks."
   }
 
   validation {

@@ -21,6 +21,7 @@ mod policies;
 mod roles;
 mod runner;
 mod sandbox;
+mod second_archive;
 mod templates;
 mod user_data;
 mod variables;

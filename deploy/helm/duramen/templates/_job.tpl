@@ -60,3 +60,8 @@ template:
       {{- end }}
     {{- end }}
 {{- end }}
+
+{{/* Renders nothing if the release has no daily job. */}}
+{{- define "duramen.hasExpiryJob" -}}
+{{- if or .Values.expiry.enabled .Values.expiry.merge .Values.expiry.extendLocks }}true{{ end }}
+{{- end }}

@@ -64,16 +64,24 @@ envFrom:
 {{- with .Values.archive.restoredBranch }}
 - { name: DURAMEN_BRANCH, value: {{ quote . }} }
 {{- end }}
-{{- if .Values.archive.keySecret }}
-- { name: DURAMEN_ARCHIVE__KEY, value: "file:/etc/duramen/archive-key/archive.key" }
-{{- else if .Values.archive.kmsKeyArn }}
-- { name: DURAMEN_ARCHIVE__KEY, value: "aws-kms:{{ .Values.archive.kmsKeyArn }}" }
-{{- else if .Values.archive.keyCommand }}
-- { name: DURAMEN_ARCHIVE__KEY, value: {{ print "command:" .Values.archive.keyCommand | quote }} }
+{{- with include "duramen.archiveKey" . }}
+- { name: DURAMEN_ARCHIVE__KEY, value: {{ quote . }} }
 {{- end }}
 {{- with .Values.archive.keyId }}
 - { name: DURAMEN_ARCHIVE__KEY_ID, value: {{ quote . }} }
 {{- end }}
+{{- include "duramen.storeEnv" . }}
+{{- end }}
+
+{{/* The value of `archive.key`, which is empty for a plain archive. */}}
+{{- define "duramen.archiveKey" -}}
+{{- if .Values.archive.keySecret }}file:/etc/duramen/archive-key/archive.key
+{{- else if .Values.archive.kmsKeyArn }}aws-kms:{{ .Values.archive.kmsKeyArn }}
+{{- else if .Values.archive.keyCommand }}command:{{ .Values.archive.keyCommand }}
+{{- end }}
+{{- end }}
+
+{{- define "duramen.storeEnv" -}}
 {{- if .Values.archive.caSecret }}
 - { name: AWS_CA_BUNDLE, value: /etc/duramen/store-ca/ca.crt }
 {{- end }}

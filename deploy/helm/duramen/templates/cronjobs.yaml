@@ -34,13 +34,14 @@
 ) }}
 {{- end }}
 
-{{- if or .Values.expiry.enabled .Values.expiry.merge }}
+{{- if include "duramen.hasExpiryJob" . }}
 {{- $window := and .Values.expiry.enabled (printf "--window=%dd" (int .Values.expiry.windowDays)) }}
 {{- $merge := and .Values.expiry.merge "--merge" }}
+{{- $locks := and .Values.expiry.extendLocks "--extend-locks" }}
 {{- $jobs = append $jobs (dict
   "component" "expire"
   "schedule" .Values.expiry.schedule
-  "command" (compact (list "/usr/bin/duramen-archiver" "expire" $window $merge "--delete" "--yes"))
+  "command" (compact (list "/usr/bin/duramen-archiver" "expire" $window $merge $locks "--delete" "--yes"))
   "account" (print $name "-expire")
   "credentials" .Values.expiry.credentialsSecret
   "finalExitCodes" (list 2)

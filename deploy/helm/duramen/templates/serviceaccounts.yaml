@@ -1,6 +1,6 @@
 {{- /* The accounts have no Kubernetes permissions. They exist so that cloud roles can be bound to them. */}}
 {{- $accounts := dict "" .Values.serviceAccountAnnotations }}
-{{- if or .Values.expiry.enabled .Values.expiry.merge }}
+{{- if include "duramen.hasExpiryJob" . }}
 {{- $_ := set $accounts "-expire" .Values.expiry.serviceAccountAnnotations }}
 {{- end }}
 {{- range $suffix, $annotations := $accounts }}

@@ -1,4 +1,4 @@
-{{- if not .Values.restore.args }}
+{{- if and (int .Values.replicas) (not .Values.restore.args) }}
 {{- $name := include "duramen.name" . }}
 {{- $isCluster := gt (int .Values.replicas) 1 }}
 {{- $secrets := dict "store-ca" .Values.archive.caSecret "server-tls" .Values.tls.serverSecret "bootstrap" .Values.bootstrapTokenSecret }}

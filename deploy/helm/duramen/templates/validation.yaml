@@ -3,10 +3,18 @@
 {{- $replicas := int .Values.replicas }}
 {{- $factor := include "duramen.factor" . | int }}
 
-{{- if not (or $factor (has $replicas (list 1 3 5))) }}
+{{- $copy := .Values.copy | default dict }}
+{{- if not $replicas }}
+{{- if not $copy.source }}
+{{- $errors = append $errors "replicas can only be 0 for a second archive, which needs copy.source" }}
+{{- end }}
+{{- if or .Values.tables .Values.mirrors }}
+{{- $errors = append $errors "tables and mirrors need nodes, but replicas is 0" }}
+{{- end }}
+{{- else if not (or $factor (has $replicas (list 1 3 5))) }}
 {{- $errors = append $errors "replicas must be 1, 3 or 5, unless you set replicationFactor to 3 or 5" }}
 {{- end }}
-{{- if lt $replicas $factor }}
+{{- if and $replicas (lt $replicas $factor) }}
 {{- $errors = append $errors "replicas must be at least replicationFactor" }}
 {{- end }}
 {{- if and $factor (eq .Values.spread "zones") (not .Values.zoneLabel) }}
@@ -27,10 +35,10 @@
 {{- $errors = append $errors "archive.singleKey and archive.keyId require archive.keySecret, archive.kmsKeyArn or archive.keyCommand" }}
 {{- end }}
 {{- end }}
-{{- if not (or .Values.tls.serverSecret .Values.allowInsecure) }}
+{{- if not (or .Values.tls.serverSecret .Values.allowInsecure (eq $replicas 0)) }}
 {{- $errors = append $errors "tls.serverSecret is required, unless you set allowInsecure" }}
 {{- end }}
-{{- if not (or .Values.tls.peerSecret .Values.allowInsecure (eq $replicas 1)) }}
+{{- if not (or .Values.tls.peerSecret .Values.allowInsecure (le $replicas 1)) }}
 {{- $errors = append $errors "tls.peerSecret is required for a cluster, unless you set allowInsecure" }}
 {{- end }}
 {{- if and .Values.tls.clientCaSecret (not .Values.tls.serverSecret) }}
@@ -52,11 +60,22 @@
 {{- $errors = append $errors "kafka.externalDomain requires tls.serverSecret, because its load balancers may be public" }}
 {{- end }}
 {{- end }}
-{{- if and (or .Values.expiry.enabled .Values.expiry.merge) .Values.archive.credentialsSecret }}
+{{- if and (include "duramen.hasExpiryJob" .) .Values.archive.credentialsSecret }}
 {{- if eq .Values.expiry.credentialsSecret .Values.archive.credentialsSecret }}
 {{- $errors = append $errors "expiry.credentialsSecret must differ from archive.credentialsSecret, because nodes must not be able to delete" }}
 {{- else if not (or .Values.expiry.credentialsSecret .Values.expiry.serviceAccountAnnotations) }}
 {{- $errors = append $errors "expiry.credentialsSecret is required, because expiry doesn't use the nodes' credentials" }}
+{{- end }}
+{{- end }}
+{{- if $copy.enabled }}
+{{- if not $copy.source }}
+{{- $errors = append $errors "copy.source is required: the URL of the first archive, while archive.url is that of the copy" }}
+{{- end }}
+{{- if and $copy.sourceKey (not $keys) }}
+{{- $errors = append $errors "the copy of an encrypted archive needs its own key: set archive.keySecret, archive.kmsKeyArn or archive.keyCommand" }}
+{{- end }}
+{{- if and .Values.archive.credentialsSecret (not (or $copy.credentialsSecret $copy.serviceAccountAnnotations)) }}
+{{- $errors = append $errors "copy.credentialsSecret is required, because the copy service doesn't use the nodes' credentials" }}
 {{- end }}
 {{- end }}
 {{- if and (.Values.clusterRestore).args .Values.archive.credentialsSecret }}
@@ -76,7 +95,9 @@
 {{- $errors = append $errors "restore.args would stop the running nodes; if you intend that, uninstall the release first" }}
 {{- end }}
 {{- if lt $replicas (int .spec.replicas) }}
-{{- if eq $replicas 1 }}
+{{- if eq $replicas 0 }}
+{{- $errors = append $errors "replicas can't be lowered to 0; to stop the nodes, uninstall the release" }}
+{{- else if eq $replicas 1 }}
 {{- $errors = append $errors "replicas can't be lowered to 1, because the remaining node would have no majority; restore into a single node instead" }}
 {{- else if not $.Values.confirmScaleDown }}
 {{- $errors = append $errors "before you lower replicas, remove the last pods' nodes with `duramenctl cluster remove`, and set confirmScaleDown" }}

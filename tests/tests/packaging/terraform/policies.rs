@@ -19,11 +19,11 @@ use serde_json::Value;
 use super::{Terraform, only, workspace};
 
 /// Temporary credentials that are limited by a policy.
-struct Session(Vec<(String, String)>);
+pub(super) struct Session(pub(super) Vec<(String, String)>);
 
 impl Session {
     /// Returns `None` if there is no Python to request the credentials with.
-    fn of(bucket: &Bucket, policy: &Value) -> Result<Option<Self>> {
+    pub(super) fn of(bucket: &Bucket, policy: &Value) -> Result<Option<Self>> {
         let Some(python) = python()? else { return Ok(None) };
         let mut child = Command::new(python)
             .arg(workspace().join("tests/minio/session"))
@@ -70,7 +70,10 @@ impl Session {
 /// Returns the policy without the condition that MinIO doesn't support.
 fn for_minio(resources: &[Value], name: &str) -> Result<Value> {
     let text = only(resources, "aws_iam_policy", name)?["policy"].as_str().context("a policy is text")?;
-    let mut policy: Value = serde_json::from_str(text)?;
+    without_create_only(name, serde_json::from_str(text)?)
+}
+
+pub(super) fn without_create_only(name: &str, mut policy: Value) -> Result<Value> {
     for statement in policy["Statement"].as_array_mut().context("a policy has statements")? {
         if statement["Action"] == "s3:PutObject" && statement["Effect"] == "Allow" {
             ensure!(
@@ -237,6 +240,8 @@ async fn archive_policies_allow_only_each_roles_operations() -> Result<()> {
         "moved.json",
         "pending.json",
         "_aborts/1",
+        "_copy/1",
+        "_locks/1",
         "branches/main-restore-001.json",
     ] {
         let path = Path::from(format!("duramen/{key}"));
