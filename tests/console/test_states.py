@@ -132,7 +132,7 @@ def test_backups_show_a_second_archive_and_its_problem(console, node):
     console.shows("Second archive", "west: ", "behind, reported")
     run(node.directory, BINARIES / "duramen-restore", "branch", "delete", "side", *source)
     show_next_report()
-    console.shows("Second archive behind", "side is deleted only in the source")
+    console.shows("Stalled", "side is deleted only in the source")
     console.review("second-archive")
 
 
