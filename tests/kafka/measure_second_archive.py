@@ -1,7 +1,4 @@
-"""Prints a second archive's lag, memory and requests, and the time of a failover. It is not part of the test suite.
-
-PATH=$(dirname "$(tests/minio/build)"):$PATH tests/kafka/check target/release -s -o python_files=measure_second_archive.py
-"""
+"""Prints the figures of "Second archive" in docs/reference/benchmarks.md, which has the command. It is not part of the test suite."""
 
 import os
 import shutil
@@ -19,8 +16,8 @@ from raw import RawClient
 from second_archive import CopyService, start_at
 from test_cluster_restore import restore
 
-MIB_PER_SECOND = float(os.environ.get("DURAMEN_COPY_MIB", 50))
-SECONDS = int(os.environ.get("DURAMEN_COPY_SECONDS", 120))
+MIB_PER_SECOND = float(os.environ["COPY_MIB"])
+SECONDS = int(os.environ["COPY_SECONDS"])
 IDLE_SECONDS = 120
 LATENCY_SECONDS = 0.025
 PARTITIONS = 96
