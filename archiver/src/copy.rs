@@ -145,7 +145,7 @@ fn next_steps(destination: &Store, arguments: &CopyArgs, report: &CopyReport) ->
 pub struct NewSettings {
     /// One indented line for each variable, each after a line break.
     pub variables: String,
-    /// The same as options, each after a space.
+    /// The settings as command-line options, each after a space.
     pub options: String,
 }
 

@@ -62,7 +62,7 @@ impl Listener {
 }
 
 impl Shared {
-    /// It never returns. The last values stay if the copy is unreadable, which the health check reports.
+    /// Refreshes the gauges periodically, and never returns. The last values stay if the copy is unreadable, which the health check reports.
     async fn watch_evidence(&self) {
         loop {
             let Some(branch) = self.monitor.status().state.as_ref().and_then(newest_branch) else {

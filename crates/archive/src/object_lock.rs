@@ -117,7 +117,7 @@ pub async fn last_extension(store: &Store) -> crate::Result<Option<HybridTime>> 
 
 /// Extends the locks that are due, and records the run. A dry run only counts them. `observer` is called for each extended object.
 ///
-/// It reads no history, so it also works in a damaged archive. After an error, the next run repeats the work.
+/// The run reads no history, so it also works in a damaged archive. After an error, the next run repeats the work.
 pub async fn extend_locks(
     store: &Store,
     dry_run: bool,

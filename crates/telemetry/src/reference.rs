@@ -53,7 +53,7 @@ retention horizon, maintenance, verifications and drills, which it refreshes eve
 | Metric | Type | Unit | Labels | Description |
 | --- | --- | --- | --- | --- |
 | `duramen_copy_recovery_point_timestamp_seconds` | gauge | seconds | `branch` | The latest time to which the copy can restore the branch, as a \
-Unix timestamp. It is absent during the initial transfer and for replaced branches, and stands still while the source is idle. |
+Unix timestamp. It is absent during the initial transfer and for replaced branches, and doesn't advance while the source is idle. |
 | `duramen_copy_lag_seconds` | gauge | seconds |  | The time since the last complete pass began, or else since the process started. |
 | `duramen_copy_bytes_total` | counter | bytes |  | The bytes that this process has copied. |
 | `duramen_copy_restores_total` | counter |  |  | The cluster restores that were copied after the initial transfer. The total survives restarts. |

@@ -401,6 +401,7 @@ fn overlapping_services_under_load_leave_a_valid_copy_after_each_kill() -> Resul
     );
     for kill in 0..kills {
         let mut services = [sites.follow()?.spawn()?, sites.follow()?.spawn()?];
+        // The delay waits for no condition. It only varies the point at which the services are killed.
         std::thread::sleep(Duration::from_millis(30 + kill * 37 % 200));
         for service in &mut services {
             ensure!(service.is_running(), "{}", service.output());

@@ -60,7 +60,7 @@ impl BranchCopy {
 
     /// The branch whose clients have moved to this one, once it is a founded restore.
     pub(super) fn takes_over(&self) -> Option<&BranchName> {
-        self.branch.replaces().filter(|_| self.target.as_ref().is_some_and(|target| !target.awaits_founding))
+        if self.target.as_ref()?.awaits_founding { None } else { self.branch.replaces() }
     }
 
     pub(super) fn forget_source(&mut self) {

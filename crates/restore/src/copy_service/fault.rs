@@ -11,7 +11,7 @@ pub(super) enum Fault {
     Stall(StallCode, String),
     /// The source is unreachable, or denies access.
     Source(Error),
-    /// The same for the copy, or another service has written there first.
+    /// The copy is unreachable or denies access, or another service has written there first.
     Copy(Error),
 }
 

@@ -85,7 +85,7 @@ pub(super) async fn next(
         request_erasure(&mut floor, request)?;
     }
     let mut arrivals = None;
-    if let Some(copy) = copy.filter(|_| has_window) {
+    if has_window && let Some(copy) = copy {
         copy.apply_limit(&mut floor, last, options.floor)?;
         arrivals = Some(copy.arrivals(store, &floor).await?);
     }
