@@ -17,7 +17,23 @@ pub async fn run(store: &Store, dry_run: bool, json: bool) -> anyhow::Result<()>
     if json {
         return crate::print_line(&serde_json::json!({ "locks": report, "dry_run": dry_run }).to_string());
     }
-    let LockReport { mode, period_seconds, objects, extended, weaker, locked_until } = report;
+    let LockReport {
+        mode,
+        period_seconds,
+        objects,
+        extended,
+        weaker,
+        overwritten,
+        overwritten_example,
+        locked_until,
+    } = report;
+    if let Some(example) = overwritten_example {
+        eprintln!(
+            "warning: Duramen never overwrites an object, but the bucket has {}, such as one of {example}. Their locks are extended too. \
+             Unless you have repaired those objects, run `duramen-restore verify --full`",
+            counted(overwritten, "older version")
+        );
+    }
     if weaker > 0 {
         eprintln!(
             "warning: {} had a governance lock, which stays in that mode; to have only compliance locks, start a copy in a new prefix",

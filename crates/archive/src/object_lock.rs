@@ -3,6 +3,8 @@
 //! An object is locked for a full period again each time its age passes a multiple of half the period. So a daily run does a small share,
 //! and every object stays locked for at least half a period after the last completed run. `_locks/{number}` records that run. All times
 //! come from the store, because a compliance lock can't be shortened.
+//!
+//! Every version of an object is extended for as long as the object exists. The run can't tell an intruder's overwrite from a repair.
 
 use bytes::Bytes;
 use duramen_types::HybridTime;
@@ -12,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::paths::{CHECKS, DocumentKey, LOCKS};
 pub use crate::store::retention::LockMode;
-use crate::store::retention::{DefaultRetention, RetentionClient};
-use crate::{Error, FormatError, Identity, Store};
+use crate::store::retention::{DefaultRetention, ObjectVersion, RetentionClient};
+use crate::{Error, FormatError, Identity, ObjectKey, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-lock-extension", oldest: 1, version: 1 };
 const MAX_CONCURRENT_OBJECTS: usize = 32;
@@ -29,7 +31,7 @@ pub enum LockError {
     )]
     NoDefault,
     #[error(
-        "the object store denied a request about Object Lock ({reason}); grant s3:GetBucketObjectLockConfiguration on the bucket, and \
+        "the object store denied a request about Object Lock ({reason}); grant s3:GetBucketObjectLockConfiguration and s3:ListBucketVersions on the bucket, and \
          s3:GetObjectRetention and s3:PutObjectRetention on the prefix"
     )]
     Denied { reason: String },
@@ -100,6 +102,9 @@ pub struct LockReport {
     pub extended: u64,
     /// The extended objects that keep a governance lock, although the bucket's default is now compliance mode.
     pub weaker: u64,
+    /// The older versions of objects that exist. They count as objects above, because they may be the intact ones.
+    pub overwritten: u64,
+    pub overwritten_example: Option<String>,
     /// Every object is locked at least until this time, unless this was a dry run.
     pub locked_until: HybridTime,
 }
@@ -137,42 +142,51 @@ pub async fn extend_locks(
         objects: 0,
         extended: 0,
         weaker: 0,
+        overwritten: 0,
+        overwritten_example: None,
         locked_until,
     };
     let until = now.after(period);
     let client = &client;
-    let mut results = store
-        .list_modified("")
-        .err_into()
-        .map_ok(|(object, modified)| async move {
-            let is_own = object.key.is_some() || DocumentKey::parse(&object.path).is_some();
-            if !is_own || object.path.starts_with(CHECKS) {
-                return Ok::<_, LockError>(None);
+    let mut visible = String::new();
+    let mut outcomes = client
+        .versions()
+        .try_filter(|version| {
+            if version.is_latest {
+                visible.clone_from(&version.path);
             }
-            if !run.is_due(last.as_ref(), modified) {
-                return Ok(Some(Outcome::NotDue));
-            }
-            if dry_run {
-                return Ok(Some(Outcome::Extended(mode)));
-            }
-            let extended = extend(client, &object.path, mode, until).await;
-            observer();
-            Ok(Some(extended.map_or_else(Outcome::Failed, Outcome::Extended)))
+            std::future::ready(version.path == visible && is_part_of_archive(&version.path))
+        })
+        .map_ok(|version| async move {
+            let outcome = if !run.is_due(last.as_ref(), version.modified) {
+                Outcome::NotDue
+            } else if dry_run {
+                Outcome::Extended(mode)
+            } else {
+                let extended = extend(client, &version, mode, until).await;
+                observer();
+                extended.map_or_else(Outcome::Failed, Outcome::Extended)
+            };
+            Ok((version, outcome))
         })
         .try_buffer_unordered(MAX_CONCURRENT_OBJECTS)
         .boxed();
     let mut failures = Vec::new();
     while failures.len() < MAX_FAILURES
-        && let Some(outcome) = results.try_next().await?
+        && let Some((version, outcome)) = outcomes.try_next().await.map_err(LockError::of_lock_request)?
     {
-        report.objects += u64::from(outcome.is_some());
+        report.objects += 1;
+        if !version.is_latest {
+            report.overwritten += 1;
+            report.overwritten_example.get_or_insert(version.path);
+        }
         match outcome {
-            Some(Outcome::Extended(found)) => {
+            Outcome::Extended(found) => {
                 report.extended += 1;
                 report.weaker += u64::from(found == LockMode::Governance && mode == LockMode::Compliance);
             }
-            Some(Outcome::Failed(error)) => failures.push(error),
-            Some(Outcome::NotDue) | None => {}
+            Outcome::Failed(error) => failures.push(error),
+            Outcome::NotDue => {}
         }
     }
     if let Some(first) = failures.into_iter().next() {
@@ -185,14 +199,18 @@ pub async fn extend_locks(
     Ok(report)
 }
 
-/// Returns the mode of the object's lock.
+fn is_part_of_archive(path: &str) -> bool {
+    (ObjectKey::parse(path).is_some() || DocumentKey::parse(path).is_some()) && !path.starts_with(CHECKS)
+}
+
+/// Returns the mode of the version's lock.
 async fn extend(
     client: &RetentionClient<'_>,
-    path: &str,
+    version: &ObjectVersion,
     mode: LockMode,
     until: HybridTime,
 ) -> crate::Result<LockMode> {
-    let rejection = match client.set_retention(path, mode, until).await {
+    let rejection = match client.set_retention(version, mode, until).await {
         // Expiry has deleted it since the listing.
         Ok(()) | Err(Error::Missing(_)) => return Ok(mode),
         Err(rejection @ (Error::Denied { .. } | Error::Refused { .. })) => rejection,
@@ -200,9 +218,9 @@ async fn extend(
     };
     // The object is newer than this run, or the bucket had another default. A store changes the mode of a lock only for someone who may
     // also remove it, so the lock keeps its mode.
-    let Ok(Some((found_mode, found_until))) = client.retention(path).await else { return Err(rejection) };
+    let Ok(Some((found_mode, found_until))) = client.retention(version).await else { return Err(rejection) };
     if found_until < until {
-        client.set_retention(path, found_mode, until).await?;
+        client.set_retention(version, found_mode, until).await?;
     }
     Ok(found_mode)
 }

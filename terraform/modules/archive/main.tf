@@ -63,6 +63,13 @@ locals {
       Resource = [local.bucket_arn, local.objects]
     },
     {
+      Sid       = "ListVersions"
+      Effect    = "Allow"
+      Action    = "s3:ListBucketVersions"
+      Resource  = local.bucket_arn
+      Condition = { StringLike = { "s3:prefix" = ["${var.prefix}/*"] } }
+    },
+    {
       Sid       = "ExtendLocks"
       Effect    = "Allow"
       Action    = "s3:PutObjectRetention"

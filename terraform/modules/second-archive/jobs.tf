@@ -20,10 +20,9 @@ locals {
       schedule = "cron(0 6 ? * MON *)"
       command  = ["/usr/bin/duramen-restore", "verify", "--full", "--since"]
     }
-    # It has to find an overwritten object before the lock of the good version lapses.
     verify-all = {
       role     = "verify"
-      schedule = "cron(0 8 1,11,21 * ? *)"
+      schedule = "cron(0 8 1 * ? *)"
       command  = ["/usr/bin/duramen-restore", "verify", "--full"]
     }
     sample-drill = {

@@ -7,7 +7,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use duramen_text::when;
 use duramen_types::HybridTime;
-use futures::{FutureExt as _, TryStreamExt as _};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http::Method;
 use object_store::CredentialProvider as _;
 use object_store::aws::AwsAuthorizer;
@@ -21,7 +22,8 @@ use super::options::Scheme;
 use super::response::element;
 use crate::{At, Error, Operation, Result, Store};
 
-const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// A page of a listing has a thousand versions, whose keys may be long and escaped.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
 const DAY_SECONDS: u64 = 24 * 3600;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +55,19 @@ pub(crate) struct DefaultRetention {
     /// The store's time when it responded.
     pub now: HybridTime,
 }
+
+/// One stored version of an object. A lock belongs to a version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ObjectVersion {
+    pub path: String,
+    id: String,
+    /// `false` if a later version or a delete marker hides it.
+    pub is_latest: bool,
+    pub modified: Option<HybridTime>,
+}
+
+/// Where a listing of versions continues.
+type Markers = Vec<(&'static str, String)>;
 
 pub(crate) struct RetentionClient<'a> {
     store: &'a Store,
@@ -113,39 +128,68 @@ impl<'a> RetentionClient<'a> {
         }))
     }
 
-    /// Returns the mode and the end of an object's lock.
-    pub(crate) async fn retention(&self, path: &str) -> Result<Option<(LockMode, HybridTime)>> {
-        let at = self.store.at(Operation::Read, path);
-        let body = self.send(&at, Method::GET, &self.retention_url(path), "").await?.body;
+    /// Lists the versions of all objects in key order, and each object's newest one first. Delete markers are left out.
+    pub(crate) fn versions(&self) -> BoxStream<'_, Result<ObjectVersion>> {
+        let pages = stream::try_unfold(Some(Markers::new()), move |markers| async move {
+            let Some(markers) = markers else { return Ok::<_, Error>(None) };
+            let prefix = self.key_of("");
+            let mut url = self.bucket.clone();
+            url.query_pairs_mut()
+                .append_key_only("versions")
+                .append_pair("encoding-type", "url")
+                .append_pair("prefix", &prefix)
+                .extend_pairs(markers);
+            let at = self.store.at(Operation::List, "?versions");
+            let body = self.send(&at, Method::GET, &url, "").await?.body;
+            let Some((versions, next)) = parse_versions(&body, &prefix) else {
+                return Err(Error::Refused { at, reason: "its list of versions is incomplete".to_owned() });
+            };
+            Ok(Some((stream::iter(versions).map(Ok), next)))
+        });
+        pages.try_flatten().boxed()
+    }
+
+    /// Returns the mode and the end of a version's lock.
+    pub(crate) async fn retention(&self, version: &ObjectVersion) -> Result<Option<(LockMode, HybridTime)>> {
+        let at = self.store.at(Operation::Read, &version.path);
+        let body = self.send(&at, Method::GET, &self.retention_url(version), "").await?.body;
         let until =
             element(&body, "RetainUntilDate").and_then(|text| when::parse(&text, HybridTime::ZERO).ok());
         Ok(LockMode::in_response(&body).zip(until))
     }
 
-    /// Sets the lock of an object's current version. S3 rejects a shorter or a weaker lock.
-    pub(crate) async fn set_retention(&self, path: &str, mode: LockMode, until: HybridTime) -> Result<()> {
+    /// Sets the lock of a version. S3 rejects a shorter or a weaker lock.
+    pub(crate) async fn set_retention(
+        &self,
+        version: &ObjectVersion,
+        mode: LockMode,
+        until: HybridTime,
+    ) -> Result<()> {
         let body = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{}</Mode><RetainUntilDate>{:.19}Z</RetainUntilDate></Retention>",
             mode.as_xml(),
             when::format(until)
         );
         // The request is idempotent, so it is classified and retried like a read.
-        let at = self.store.at(Operation::Stat, path);
-        self.send(&at, Method::PUT, &self.retention_url(path), &body).await.map(drop)
+        let at = self.store.at(Operation::Stat, &version.path);
+        self.send(&at, Method::PUT, &self.retention_url(version), &body).await.map(drop)
     }
 
-    fn retention_url(&self, path: &str) -> Url {
+    fn key_of(&self, path: &str) -> String {
+        format!("{}/{path}", self.store.inner.prefix).trim_start_matches('/').to_owned()
+    }
+
+    fn retention_url(&self, version: &ObjectVersion) -> Url {
         // The signature needs every reserved character to be escaped.
         let escape = |byte: u8| match byte {
             b'-' | b'.' | b'_' | b'~' | b'/' => char::from(byte).to_string(),
             _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
             _ => format!("%{byte:02X}"),
         };
-        let key = format!("{}/{path}", self.store.inner.prefix);
-        let key: String = key.trim_start_matches('/').bytes().map(escape).collect();
+        let key: String = self.key_of(&version.path).bytes().map(escape).collect();
         let mut url = self.bucket.clone();
         url.set_path(&format!("{}/{key}", self.bucket.path().trim_end_matches('/')));
-        url.set_query(Some("retention"));
+        url.query_pairs_mut().append_key_only("retention").append_pair("versionId", &version.id);
         url
     }
 
@@ -195,7 +239,67 @@ impl<'a> RetentionClient<'a> {
     }
 }
 
+/// Returns a page's versions, and the start of the next page if there is one. Returns `None` unless the page is whole.
+fn parse_versions(body: &str, prefix: &str) -> Option<(Vec<ObjectVersion>, Option<Markers>)> {
+    let (body, _) = body.split_once("</ListVersionsResult>")?;
+    let key = |text: &str, name: &str| {
+        let escaped = format!("key={}", element(text, name)?.replace('&', "%26"));
+        Some(url::form_urlencoded::parse(escaped.as_bytes()).next()?.1.into_owned())
+    };
+    let version = |text: &str| {
+        let (text, _) = text.split_once("</Version>")?;
+        Some(ObjectVersion {
+            path: key(text, "Key")?.strip_prefix(prefix)?.to_owned(),
+            id: element(text, "VersionId")?.into_owned(),
+            is_latest: element(text, "IsLatest")? == "true",
+            modified: element(text, "LastModified")
+                .and_then(|time| when::parse(&time, HybridTime::ZERO).ok()),
+        })
+    };
+    let versions = body.split("<Version>").skip(1).map(version).collect::<Option<_>>()?;
+    if element(body, "IsTruncated")? != "true" {
+        return Some((versions, None));
+    }
+    let mut next = vec![("key-marker", key(body, "NextKeyMarker")?)];
+    let id = element(body, "NextVersionIdMarker").filter(|id| !id.is_empty());
+    next.extend(id.map(|id| ("version-id-marker", id.into_owned())));
+    Some((versions, Some(next)))
+}
+
 fn parse_date(text: &str) -> Option<HybridTime> {
     let since_1970 = httpdate::parse_http_date(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(HybridTime::ZERO.after(since_1970))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: &str = "<ListVersionsResult><NextKeyMarker>my+log/b</NextKeyMarker><NextVersionIdMarker>v3</NextVersionIdMarker>\
+        <IsTruncated>true</IsTruncated>\
+        <DeleteMarker><Key>my+log/a</Key><VersionId>v1</VersionId><IsLatest>true</IsLatest></DeleteMarker>\
+        <Version><Key>my+log/a</Key><VersionId>v2</VersionId><IsLatest>false</IsLatest></Version>\
+        <Version><Key>my%20log/b</Key><VersionId>v3</VersionId><IsLatest>true</IsLatest>\
+        <LastModified>1970-01-01T00:00:01.500Z</LastModified></Version></ListVersionsResult>";
+
+    #[test]
+    fn page_has_its_versions_and_the_next_markers() {
+        let (versions, next) = parse_versions(PAGE, "my log/").unwrap();
+        let modified = Some(HybridTime::from_micros(1_500_000));
+        let hidden =
+            ObjectVersion { path: "a".to_owned(), id: "v2".to_owned(), is_latest: false, modified: None };
+        assert_eq!(
+            versions,
+            [hidden, ObjectVersion { path: "b".to_owned(), id: "v3".to_owned(), is_latest: true, modified }]
+        );
+        assert_eq!(
+            next.unwrap(),
+            [("key-marker", "my log/b".to_owned()), ("version-id-marker", "v3".to_owned())]
+        );
+    }
+
+    #[test]
+    fn truncated_response_is_not_taken_for_the_last_page() {
+        assert!((0..PAGE.len()).all(|end| parse_versions(&PAGE[..end], "my log/").is_none()));
+    }
 }

@@ -65,11 +65,22 @@ fn locks_are_extended_and_the_recipe_recovers_overwritten_objects() -> Result<()
     };
     let before = next_second()?;
     next_second()?;
-    west.run(&format!(
-        "echo garbage | aws s3 cp - s3://west/log/{manifest}
-         echo garbage | aws s3 cp - s3://west/log/_floors/00000000000000000099
-         aws s3 rm --recursive s3://west/log/main/shard-0001/segments/"
+    let weekly = "duramen-restore verify --full --since";
+    west.run(weekly)?;
+    west.run("aws s3 rm --recursive s3://west/log/main/shard-0001/segments/")?;
+    west.machine.fail(weekly, "verify", 3)?;
+
+    // The intact version must stay locked, and the job's other steps may fail.
+    let intact = west.run(&format!(
+        "aws s3api head-object --bucket west --key log/{manifest} --query VersionId --output text"
     ))?;
+    west.run(&format!("echo garbage | aws s3 cp - s3://west/log/{manifest}; {}", lock_for(60)))?;
+    let report = west.machine.try_run(&commands(PAGE, "Maintain the copy")?)?.output;
+    let in_eight_weeks = west.run("date -u -d '+56 days' +%F")?;
+    let until = locked_until(&west, &format!("{manifest} --version-id {}", intact.trim()))?;
+    ensure!(in_eight_weeks < until, "the intact version is locked until {until}");
+    ensure!(report.contains(&format!("1 older version, such as one of {manifest}")), "{report}");
+    west.run("echo garbage | aws s3 cp - s3://west/log/_floors/00000000000000000099")?;
     ensure!(west.machine.try_run(EXPORT)?.code != 0);
 
     let recipe = format!(
@@ -83,5 +94,22 @@ fn locks_are_extended_and_the_recipe_recovers_overwritten_objects() -> Result<()
     west.machine.time = before;
     west.run(&recipe)?;
     ensure!(west.machine.count(&format!("{EXPORT} --archive s3://west/log-recovered"))? == 20);
+    Ok(())
+}
+
+#[test]
+fn every_page_of_a_long_listing_is_extended() -> Result<()> {
+    let create = "aws s3api create-bucket --bucket west --object-lock-enabled-for-bucket";
+    let Some((_east, west)) = start_with(&format!("{create}; {}", lock_for(1)))? else { return Ok(()) };
+    west.run("systemctl disable --now duramen-copy@west")?;
+    let (_, before) = extend(&west, "")?;
+    west.run(&format!(
+        "mkdir many; seq -f 'many/%020g' 1000 2099 | xargs touch; aws s3 cp --quiet --recursive many s3://west/log/main/shard-0001/snapshots/; {}",
+        lock_for(30)
+    ))?;
+    ensure!(extend(&west, "")? == (before + 1100, before + 1100));
+    extend(&west, "--delete")?;
+    let in_four_weeks = west.run("date -u -d '+28 days' +%F")?;
+    ensure!(in_four_weeks < locked_until(&west, "pending.json")?);
     Ok(())
 }
