@@ -157,7 +157,8 @@ fn no_credentials(at: &At, reason: &str) -> String {
     access_message(&at.key, &at.url, reason).unwrap_or_else(|| {
         format!(
             "{at}: no usable credentials: {reason}; fix that source, or provide credentials through AWS_ACCESS_KEY_ID and \
-             AWS_SECRET_ACCESS_KEY, AWS_PROFILE, a web identity, or a container or instance role. For a public bucket, set `anonymous`"
+             AWS_SECRET_ACCESS_KEY, AWS_PROFILE, a web identity, or a container or instance role. If the URL has `profile`, only that \
+             profile counts. For a public bucket, set `anonymous`"
         )
     })
 }
@@ -353,7 +354,8 @@ fn denied_hint(operation: Operation, reason: &str) -> &'static str {
          or the profile's credentials file"
     } else if any_word(reason, is_about_credentials) {
         "the object store does not accept the credentials; check the access key, secret key and session token in AWS_ACCESS_KEY_ID, \
-         AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or in the credential source that you use"
+         AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or in the credential source that you use. If the URL has `profile`, only that \
+         profile counts"
     } else if any_word(reason, |word| word == "RequestTimeTooSkewed") {
         "this machine's clock differs too much from the object store's; correct this machine's clock"
     } else if reason.to_ascii_lowercase().contains("<html") {
