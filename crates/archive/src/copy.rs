@@ -95,6 +95,14 @@ pub struct ArchiveCopy<'a> {
     is_fenced: bool,
 }
 
+/// Checks that `source` is an archive of its own, apart from `destination`.
+async fn open_source(source: &Store, destination: &Store) -> Result<Identity> {
+    destination::check_separate(source, destination)?;
+    let identity = Identity::open(source).await?;
+    check_not_attached(source, "start a new copy of that source instead").await?;
+    Ok(identity)
+}
+
 impl<'a> ArchiveCopy<'a> {
     /// Opens the source, and checks that it has not moved elsewhere. The destination is encrypted if its store has a key.
     pub async fn open(
@@ -102,9 +110,7 @@ impl<'a> ArchiveCopy<'a> {
         destination: &'a Store,
         observer: &'a (dyn Fn(Progress) + Sync),
     ) -> Result<Self> {
-        destination::check_separate(source, destination)?;
-        let identity = Identity::open(source).await?;
-        check_not_attached(source, "to move it, start a new copy of its source").await?;
+        let identity = open_source(source, destination).await?;
         let relocation = Relocation::to(destination);
         let is_fenced = match Relocation::read(source).await? {
             Some(other) if other != relocation => return Err(other.error(source).into()),

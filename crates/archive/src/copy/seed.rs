@@ -4,12 +4,12 @@ use duramen_types::BranchName;
 
 use super::fence::Fence;
 use super::transfer::{Selection, Transfer};
-use super::{CopyError, CopyReport, Progress, Result, destination};
+use super::{CopyError, CopyReport, Progress, Result, destination, open_source};
 use crate::cluster_restore::{Founding, is_restore_name};
 use crate::descriptor::{Descriptor, Purpose};
 use crate::relocation::Relocation;
-use crate::second_archive::{StateLog, check_not_attached};
-use crate::{Branch, Error, Floor, Identity, ObjectKey, Store, check_not_moved};
+use crate::second_archive::StateLog;
+use crate::{Branch, Error, Floor, ObjectKey, Store, check_not_moved};
 
 pub struct Seed<'a> {
     fence: Fence<'a>,
@@ -34,9 +34,7 @@ impl<'a> Seed<'a> {
         destination: &'a Store,
         observer: &'a (dyn Fn(Progress) + Sync),
     ) -> Result<Self> {
-        destination::check_separate(source, destination)?;
-        let identity = Identity::open(source).await?;
-        check_not_attached(source, "copy that source instead").await?;
+        let identity = open_source(source, destination).await?;
         check_not_moved(source).await?;
         if Descriptor::read(destination).await?.is_some() {
             return Err(CopyError::Occupied { found: ObjectKey::Archive.to_string() });
