@@ -45,6 +45,11 @@ impl CopyPhase {
     }
 }
 
+/// Whether the location has the `pending.json` of a second archive, in any phase. Costs one request.
+pub async fn is_copy(store: &Store) -> Result<bool> {
+    Ok(matches!(Descriptor::read_pending_with_purpose(store).await?, Some((_, Purpose::Follow))))
+}
+
 /// Whether the location has `archive.json`. Costs one request.
 pub async fn is_detached(store: &Store) -> Result<bool> {
     match store.size(&ObjectKey::Archive).await {

@@ -46,6 +46,12 @@ pub enum Rule {
     CopyLimitHolds,
     /// Only a complete pass raises that limit.
     CopyLimitComplete,
+    /// A node rejects the other site's branch of the same name.
+    CopyNamesake,
+    /// A branch that is deleted on only one side is a problem.
+    CopyDeletionDiffers,
+    /// The copy service stops once the copy is detached.
+    CopyDetached,
 }
 
 impl Rule {
@@ -71,6 +77,9 @@ impl Rule {
             Self::CopyLimit => "rule.copy_limit",
             Self::CopyLimitHolds => "rule.copy_limit_holds",
             Self::CopyLimitComplete => "rule.copy_limit_complete",
+            Self::CopyNamesake => "rule.copy_namesake",
+            Self::CopyDeletionDiffers => "rule.copy_deletion_differs",
+            Self::CopyDetached => "rule.copy_detached",
         }
     }
 

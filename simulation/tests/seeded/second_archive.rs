@@ -17,7 +17,7 @@ use self::sites::Sites;
 use crate::{rules, seeds, support};
 
 /// The rules of docs/internals/second-archive.md that have a switch, each with a seed that fails without it.
-const RULES: [(Rule, u64); 10] = [
+const RULES: [(Rule, u64); 12] = [
     (Rule::CopyBackdated, 0),
     (Rule::CopyVerifies, 1),
     (Rule::CopyClosedLast, 2),
@@ -28,6 +28,8 @@ const RULES: [(Rule, u64); 10] = [
     (Rule::CopyLimit, 6),
     (Rule::CopyLimitHolds, 7),
     (Rule::CopyLimitComplete, 8),
+    (Rule::CopyDeletionDiffers, 12),
+    (Rule::CopyDetached, 4),
 ];
 
 pub fn run() -> Result<()> {

@@ -213,13 +213,18 @@ fn node_rejects_the_other_sites_branch_of_the_same_name() -> Result<()> {
     let key_id = serde_json::from_str::<Value>(&listed)
         .ok()
         .and_then(|keys| Some(keys["key_id"].as_str()?.to_owned()));
-    let (_, log) = NodeSettings::in_directory(&sites.path("data"))
+    let in_copy = NodeSettings::in_directory(&sites.path("data"))
         .archive_in_directory(&sites.path("west"))
-        .set("archive.key_id", key_id.as_deref().unwrap_or("none"))
-        .start_expecting_failure()?;
+        .set("archive.key_id", key_id.as_deref().unwrap_or("none"));
+    let (_, log) = in_copy.clone().start_expecting_failure()?;
     ensure!(log.contains("comes from another site"), "{log}");
     ensure!(sites.files()? == before);
-    Ok(())
+
+    let mut unchecked = in_copy.variable("FAILPOINTS", "rule.copy_namesake=return").spawn()?;
+    let owner = sites.path("west/main-restore-001/owner.json");
+    Deadline::after_secs(60)
+        .wait(|| owner.exists().then_some(()).context("the node claims nothing without the rule"))?;
+    unchecked.kill_9().map(drop)
 }
 
 #[test]

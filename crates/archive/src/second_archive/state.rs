@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use duramen_failpoint::Rule;
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime, counted};
 use serde::{Deserialize, Serialize};
@@ -125,8 +126,10 @@ impl BranchState {
         if is_given_up { None } else { self.stall.as_ref() }
     }
 
-    pub const fn is_deleted_on_one_side(&self) -> bool {
-        self.nonce.is_some() && self.deleted_in_source != self.deleted_in_copy
+    pub fn is_deleted_on_one_side(&self) -> bool {
+        self.nonce.is_some()
+            && self.deleted_in_source != self.deleted_in_copy
+            && Rule::CopyDeletionDiffers.applies()
     }
 }
 

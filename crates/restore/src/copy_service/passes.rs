@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_archive::second_archive::{
-    BranchState, CopyPhase, CopyState, Limit, SourceError, Stall, StallCode, StateLog, check_not_attached,
+    BranchState, CopyState, Limit, SourceError, Stall, StallCode, StateLog, check_not_attached, is_copy,
+    is_detached,
 };
 use duramen_archive::{Abandonment, Branch, DeletionMarker, Identity, check_not_moved};
 use duramen_failpoint::Rule;
@@ -159,13 +160,14 @@ impl Passes {
     /// Adopts the state of another service, and follows exactly the branches that the state lists and the copy has.
     async fn read_copy(&mut self) -> Result<()> {
         let copy = &self.context.copy;
-        let (phase, log, names) =
-            futures::try_join!(Box::pin(CopyPhase::of(copy)), StateLog::read(copy), Branch::list(copy))?;
-        match phase {
-            CopyPhase::Attached(_) => {}
-            CopyPhase::Detached => return Err(ServiceError::Detached),
-            CopyPhase::NoCopy | CopyPhase::Seeding => return Err(ServiceError::StateLost),
+        if is_detached(copy).await? && Rule::CopyDetached.applies() {
+            return Err(ServiceError::Detached);
         }
+        if !is_copy(copy).await? {
+            return Err(ServiceError::StateLost);
+        }
+        let log = StateLog::read(copy).await?;
+        let names = Branch::list(copy).await?;
         if log != self.log {
             self.state = log.state.clone().ok_or(ServiceError::StateLost)?;
             self.log = log;

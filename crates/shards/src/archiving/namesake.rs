@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use duramen_archive::{Branch, Error, Owner, Result, Store};
+use duramen_failpoint::Rule;
 use duramen_types::{BranchName, ClusterId, HybridTime};
 
 /// Fails if `branch` has no owner and no history, and was restored to another time than `cut`, which is from the node's `node.json`.
 ///
 /// A repair raises `cut`, so it decides only if nothing else can.
 pub async fn check_not_namesake(store: &Store, branch: &BranchName, cut: Option<HybridTime>) -> Result<()> {
-    if cut.is_none() || Owner::read(store, branch).await?.is_some() {
+    if !Rule::CopyNamesake.applies() || cut.is_none() || Owner::read(store, branch).await?.is_some() {
         return Ok(());
     }
     let found = Branch::open_if_present(store, branch).await?.and_then(|found| found.cut);

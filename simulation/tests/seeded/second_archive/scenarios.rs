@@ -6,9 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_archive::cluster_restore::current_branch;
 use duramen_archive::copy::ArchiveCopy;
 use duramen_archive::second_archive::{CopyState, StallCode, detach};
-use duramen_archive::{BranchView, Floor, Hold, MAX_PUT_BYTES, ObjectKey, Store};
-use duramen_restore_core::Target;
+use duramen_archive::{Branch, BranchView, DeletionMarker, Floor, Hold, MAX_PUT_BYTES, ObjectKey, Store};
 use duramen_restore_core::copy_service::{FULL_PASS_INTERVAL, ServiceError};
+use duramen_restore_core::{DeletionPlan, Target};
 use duramen_simulation::observe;
 use duramen_types::HybridTime;
 use rand::Rng as _;
@@ -329,8 +329,19 @@ async fn idle_requests(sites: &mut Sites<'_>) -> Result<()> {
         forgery::branch(&sites.source, "successor", Target::Latest, None).await
     };
     let (created, ()) = tokio::join!(create, sites.follow_for(FULL_PASS_INTERVAL / 2));
-    let is_copied = duramen_archive::Branch::open_if_present(&sites.copy, &created?.name).await?.is_some();
-    ensure!(is_copied, "a new branch is not copied within seconds");
+    let name = created?.name;
+    ensure!(
+        Branch::open_if_present(&sites.copy, &name).await?.is_some(),
+        "a new branch is not copied within seconds"
+    );
+
+    Box::pin(DeletionPlan::new(&sites.source, &name, &main())).await?.execute(&sites.source).await?;
+    let problems = sites.catch_up().await?.problems();
+    ensure!(
+        problems.iter().any(|problem| problem.contains("deleted only in the source")),
+        "the deletion raises no alert"
+    );
+    ensure!(DeletionMarker::read(&sites.copy, &name).await?.is_none(), "the deletion was copied");
     Ok(())
 }
 
