@@ -18,7 +18,8 @@ from test_cluster_restore import restore
 
 MIB_PER_SECOND = float(os.environ["COPY_MIB"])
 SECONDS = int(os.environ["COPY_SECONDS"])
-IDLE_SECONDS = 120
+FULL_PASS_SECONDS = 60
+IDLE_SECONDS = 2 * FULL_PASS_SECONDS
 LATENCY_SECONDS = 0.025
 PARTITIONS = 96
 BATCH_BYTES = 128 << 10
@@ -126,6 +127,8 @@ def test_lag_cost_and_failover(tmp_path, monkeypatch):
             print(f"  peak memory: {peak_memory(service.process) >> 20} MiB")
             service.wait_for_flush(cluster.nodes[0])
             cluster.kill()
+            # The next full pass still reads what the nodes wrote last.
+            time.sleep(FULL_PASS_SECONDS)
             before = first.requests + second.requests
             time.sleep(IDLE_SECONDS)
             print(f"idle: {(first.requests + second.requests - before) * 60 // IDLE_SECONDS} requests a minute")

@@ -11,6 +11,9 @@ use super::{EXPORT, Machine, ON_REQUEST, READ, blocks, commands, inline, now};
 const PAGE: &str = "second-archive.md";
 const SWITCH_OVER: &str = "Switch over without loss";
 const LOST_BUCKET: &str = "Replace a lost bucket";
+/// Hides the records of `orders` in a site's archive. `BRING_BACK` undoes that.
+const LOSE_RECORDS: &str = "aws s3 mv --recursive $DURAMEN_ARCHIVE/main/shard-0001/segments/ lost/";
+const BRING_BACK: &str = "aws s3 mv --recursive lost/ $DURAMEN_ARCHIVE/main/shard-0001/segments/";
 const LIST: &str = "duramen-restore list";
 
 /// An account with a bucket of the same name, and a machine whose settings name that bucket.
@@ -89,6 +92,19 @@ impl Site {
         ))
     }
 
+    /// Checks that a cluster restore fails while the archive lacks records, and leaves the copy attached.
+    fn expect_rejection_without_records(&self, commands: &str, current_branch: &str) -> Result<()> {
+        self.run(LOSE_RECORDS)?;
+        let confirmed = commands.replace(
+            "duramen-restore cluster",
+            &format!("duramen-restore cluster --confirm {current_branch}"),
+        );
+        self.machine.fail(&confirmed, "duramen-restore cluster", 3)?;
+        self.run(BRING_BACK)?;
+        ensure!(self.run(LIST)?.contains("copy of"));
+        Ok(())
+    }
+
     fn fail_over(&self, current_branch: &str) -> Result<String> {
         self.restore(&commands(PAGE, "Fail over")?, current_branch)
     }
@@ -142,6 +158,7 @@ fn second_site_takes_over_after_the_first_site_and_its_key_are_lost() -> Result<
     west.run("systemctl start duramen > waiting 2>&1 &")?;
     Deadline::after_secs(60).wait(|| west.run("grep 'waiting for a failover' journal"))?;
     ensure!(west.machine.try_run("duramenctl health")?.code == 2);
+    west.expect_rejection_without_records(&commands(PAGE, "Fail over")?, "main")?;
     let plan = west.fail_over("main")?;
     ensure!(plan.contains("all branches were complete") && plan.contains("detaches     this copy"), "{plan}");
     ensure!(west.machine.count(READ)? == 20);
@@ -161,10 +178,14 @@ fn records_that_missed_the_copy_are_imported_whatever_their_timestamps() -> Resu
         .lines()
         .find_map(|line| line.strip_prefix("restores     main at "))
         .context("the plan has a time")?;
-    west.run(&format!(
+    let procedure = format!(
         "export AWS_CONFIG_FILE=aws.conf FIRST='s3://east/log?profile=east&key=file:east.key' RESTORED={restored}\n{}",
         commands(PAGE, "Get the records that missed the copy")?
-    ))?;
+    );
+    east.run(LOSE_RECORDS)?;
+    west.machine.fail(&procedure, "export", 3)?;
+    east.run(BRING_BACK)?;
+    west.run(&procedure)?;
     ensure!(west.machine.count(READ)? == 11 && west.run(READ)?.contains("late"));
     Ok(())
 }
@@ -180,7 +201,15 @@ fn copy_without_its_own_objects_is_unhealthy_and_becomes_an_ordinary_archive() -
     west.run("systemctl disable --now duramen-copy@west")?;
     west.run("aws s3 cp pending.json s3://west/log/; aws s3 rm --recursive s3://west/log/_copy/")?;
     ensure!(west.machine.try_run(EXPORT)?.code != 0);
-    west.run(&commands(PAGE, "If the copy's own objects are lost")?)?;
+    let reference = duramen_tests::text("docs/reference/command-results.md");
+    let (_, section) =
+        reference.split_once("### Lost objects of the copy service").context("it has the section")?;
+    let procedure =
+        section.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).context("it has commands")?;
+    west.run(LOSE_RECORDS)?;
+    west.machine.fail(procedure, "verify", 3)?;
+    west.run(BRING_BACK)?;
+    west.run(procedure)?;
     ensure!(west.machine.count(EXPORT)? == 10);
     Ok(())
 }
@@ -252,6 +281,7 @@ fn time_before_an_intrusion_survives_forgeries_and_the_destruction_of_the_source
     west.run("duramen-archiver expire --merge --delete --yes")?;
 
     let procedure = commands(PAGE, "Recover from a compromised account")?;
+    west.expect_rejection_without_records(&format!("BEFORE={before}\n{procedure}"), "main-restore-001")?;
     let plan = west.restore(&format!("BEFORE={before}\n{procedure}"), "main-restore-001")?;
     ensure!(plan.contains("STALLED"), "{plan}");
     ensure!(west.machine.count(READ)? == 10);
