@@ -19,7 +19,7 @@ CONTROLLERS = (
 )
 # Zone a has spare machines, so only the chart's constraint keeps a majority out of it.
 MACHINES = ["a1", "a2", "a3", "a4", "b1", "b2", "c1"]
-VOLUMES = 40
+VOLUMES = 120
 
 
 class ControlPlane:

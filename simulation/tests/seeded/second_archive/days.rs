@@ -1,10 +1,11 @@
 //! The random days of an honest source.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use duramen_archive::Branch;
-use duramen_restore_core::Target;
+use duramen_restore_core::{DeletionPlan, Target};
 use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
 use tokio::time::sleep;
@@ -12,7 +13,8 @@ use tokio::time::sleep;
 use super::sites::{Sites, main};
 use crate::expiry::DAY;
 
-const ROUNDS: u32 = 24;
+/// A round is two days on average, and the seed and the scenario add about three weeks.
+const ROUNDS: Range<u32> = 8..25;
 const MAX_BRANCHES: usize = 4;
 
 /// Gives the source a history that may already be merged and swept, and seeds the copy while a node and the maintenance run.
@@ -45,7 +47,7 @@ pub async fn begin(sites: &mut Sites<'_>) -> Result<()> {
 pub async fn play(sites: &mut Sites<'_>) -> Result<()> {
     let mut last_complete = sites.now();
     let mut outage_end = sites.now();
-    for round in 0..ROUNDS {
+    for round in 0..sites.random.random_range(ROUNDS) {
         // The source keeps deleted records for its window and a week.
         let longest_outage = sites.source_window + DAY * 4;
         if outage_end < sites.now() && sites.random.random_bool(0.15) {
@@ -62,7 +64,18 @@ pub async fn play(sites: &mut Sites<'_>) -> Result<()> {
         sites.maintain_copy().await.with_context(|| format!("after round {round}"))?;
         sleep(DAY.mul_f64(sites.random.random_range(1.5..3.0))).await;
     }
-    sites.catch_up_completely().await
+    sites.catch_up_completely().await?;
+    delete_lapsing_branches(sites).await
+}
+
+/// Some scenarios lengthen a window. That would retain a lapsed branch again, and maintenance would report its missing records.
+async fn delete_lapsing_branches(sites: &Sites<'_>) -> Result<()> {
+    for store in [&sites.source, &sites.copy] {
+        for name in Branch::list(store).await?.into_iter().filter(Branch::is_copy) {
+            Box::pin(DeletionPlan::new(store, &name, &main())).await?.execute(store).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn one_round(sites: &mut Sites<'_>, round: u32, runs_service: bool) -> Result<()> {

@@ -90,13 +90,18 @@ impl<'a> Sites<'a> {
 
     pub fn set_faults(&mut self, is_faulty: bool) {
         for link in &self.links {
-            link.set(match is_faulty {
-                true => StoreFaults {
+            let mut faults = StoreFaults::clear();
+            if is_faulty {
+                faults = StoreFaults {
                     latency: Duration::from_millis(20),
                     ..StoreFaults::random(&mut self.random)
-                },
-                false => StoreFaults::clear(),
-            });
+                };
+            }
+            // The initial transfer stores an object as it arrives. Its verification then rejects the copy, which a system test covers.
+            if self.arrivals.is_empty() {
+                faults.damaged_bodies = 0;
+            }
+            link.set(faults);
         }
     }
 
