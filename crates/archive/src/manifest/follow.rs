@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use duramen_failpoint::Rule;
-use duramen_types::{BranchName, DecodeError, Index, ManifestNumber, ShardId};
+use duramen_types::{BranchName, DecodeError, FeatureLevel, Index, ManifestNumber, ShardId};
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
 
@@ -65,6 +65,7 @@ impl ManifestLog {
                 let mut state = newest_checkpoint.unwrap_or_else(|| LogState::new(self.start()));
                 self.catch_up(&mut state).await?;
                 let usable = self.reach(&mut state, base.clone()).await?;
+                self.recover_level(&mut state).await?;
                 // Even a corrupt checkpoint proves, by its key, that the manifest log was at least that long.
                 if let Some(newest) =
                     newest.filter(|newest| state.next <= *newest && state.obstacle.is_none())
@@ -80,6 +81,22 @@ impl ManifestLog {
                 base = newest;
             }
         })
+    }
+
+    /// Takes the level from the last manifest if the log ends with a checkpoint, which has none. Above the base level, a log ends so only
+    /// if later manifests are lost. Readers would then overlook that loss, and the shard's topics and transactions.
+    async fn recover_level(&self, state: &mut LogState) -> Result<()> {
+        if state.level > FeatureLevel::BASE || state.next != state.uncovered {
+            return Ok(());
+        }
+        let Some(last) = state.next.previous() else { return Ok(()) };
+        match self.read(last).await {
+            Ok(Some(manifest)) => state.level = manifest.level,
+            Err(error) if !error.is_damage() => return Err(error),
+            // The checkpoint replaces that manifest for every other purpose.
+            Ok(None) | Err(_) => {}
+        }
+        Ok(())
     }
 
     /// Makes `state` reach past `base` if its manifests end too early, and returns the base that its readers can use.

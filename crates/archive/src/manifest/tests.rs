@@ -292,6 +292,21 @@ async fn later_commit_retries_a_failed_checkpoint() {
 }
 
 #[tokio::test]
+async fn level_is_known_whichever_last_manifests_are_lost() {
+    let store = memory();
+    let log = open(&store, SMALL_PAGES).await;
+    let level = FeatureLevel::TRANSACTIONS;
+    for time in 1..=8 {
+        log.commit_at(level, committer(), rows(vec![row_after(log.tip(), 2, &[], time)])).await.unwrap();
+    }
+    for number in (1..8).rev().map(ManifestNumber::new) {
+        store.delete(&ObjectKey::Manifest { branch: main_branch(), shard: SHARD, number }).await.unwrap();
+        store.delete(&ObjectKey::Checkpoint { branch: main_branch(), shard: SHARD, number }).await.unwrap();
+        assert_eq!(open(&store, SMALL_PAGES).await.level(), level, "without manifest {number}");
+    }
+}
+
+#[tokio::test]
 async fn commit_rejects_discontinuous_edits() {
     let store = memory();
     let log = open(&store, SMALL_PAGES).await;
