@@ -95,7 +95,7 @@ pub(super) async fn next(
     for (name, summary) in &inventory.branches {
         let kept = match &arrivals {
             _ if !has_window => Some(Kept::default()),
-            _ if summary.has_lapsed(from) => None,
+            _ if summary.has_lapsed(from) || last.is_some_and(|last| summary.stays_lapsed(last)) => None,
             Some(arrivals) => {
                 Some(kept(inventory, summary, last, arrivals.retain_from(summary.view.branch(), from)).await?)
             }

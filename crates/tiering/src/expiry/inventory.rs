@@ -8,7 +8,7 @@ use duramen_archive::{
 };
 use duramen_types::{BranchName, FeatureLevel, HybridTime, Index, ManifestNumber};
 
-use super::{AcceptedLosses, Error, Result};
+use super::{AcceptedLosses, DAY, Error, Result};
 
 const CACHE_BYTES: usize = 16 << 20;
 /// Decoded entry pages take ten times their stored size, and a merged segment has megabytes of them.
@@ -153,6 +153,14 @@ impl BranchSummary {
     /// Whether it is neither a copy nor deleted.
     pub(crate) fn is_permanent(&self) -> bool {
         !self.view.branch().lapses() && self.deletion.is_none()
+    }
+
+    /// Whether a branch that has lapsed in `floor` has stayed unused since. A longer window must not retain it again, because its records
+    /// may be gone. The day allows for the clock of a node that writes it.
+    pub(super) fn stays_lapsed(&self, floor: &Floor) -> bool {
+        let has_lapsed_there = floor.kept(self.view.branch()).is_none();
+        has_lapsed_there
+            && self.has_lapsed(floor.time.min(floor.written.before(DAY)).max(floor.effective_time()))
     }
 
     /// Returns whether the branch retains nothing any more, if active branches are retained from `horizon`.

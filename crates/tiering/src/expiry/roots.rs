@@ -128,7 +128,7 @@ pub(crate) fn branch_positions<'a>(
     for (name, summary) in &inventory.branches {
         let kept = match floor.kept(summary.view.branch()) {
             Some(kept) => kept,
-            None if summary.has_lapsed(floor.effective_time()) => continue,
+            None if summary.stays_lapsed(floor) => continue,
             // The branch was undeleted or written to after this run computed its horizon.
             None => Kept::from_start(summary.view.branch()),
         };
