@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::closed::ClosedCopy;
 use super::fault::Fault;
 use super::{CopyMonitor, QUICK_PASS_INTERVAL, ServiceError};
-use crate::{VerifyOptions, verify};
+use crate::{Error, VerifyOptions, verify};
 
 /// The least time that a service leaves to a competitor's attempt.
 const MIN_DEFERENCE: Duration = Duration::from_secs(10);
@@ -72,6 +72,12 @@ async fn first_state(source: &Store, transferred: &Transferred) -> Result<CopySt
                 ServiceError::CorruptSeed { branch: name.clone(), key: code.to_string(), problem }
             }
         })?;
+        let kept = horizon.as_ref().and_then(|horizon| horizon.kept(&branch));
+        if kept.is_some_and(|kept| state.recovery_point < kept.time) {
+            return Err(ServiceError::Source(Error::Interrupted(format!(
+                "the source lists no closed timestamp of branch {name} after its retention horizon"
+            ))));
+        }
         branches.insert(name.clone(), state);
     }
     let limit = match horizon.as_ref().filter(|horizon| Floor::has_window(horizon)) {

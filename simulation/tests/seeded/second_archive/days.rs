@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use duramen_archive::Branch;
-use duramen_restore_core::{DeletionPlan, Target};
+use duramen_restore_core::Target;
 use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
 use tokio::time::sleep;
@@ -64,18 +64,7 @@ pub async fn play(sites: &mut Sites<'_>) -> Result<()> {
         sites.maintain_copy().await.with_context(|| format!("after round {round}"))?;
         sleep(DAY.mul_f64(sites.random.random_range(1.5..3.0))).await;
     }
-    sites.catch_up_completely().await?;
-    delete_lapsing_branches(sites).await
-}
-
-/// Some scenarios lengthen a window. That would retain a lapsed branch again, and maintenance would report its missing records.
-async fn delete_lapsing_branches(sites: &Sites<'_>) -> Result<()> {
-    for store in [&sites.source, &sites.copy] {
-        for name in Branch::list(store).await?.into_iter().filter(Branch::is_copy) {
-            Box::pin(DeletionPlan::new(store, &name, &main())).await?.execute(store).await?;
-        }
-    }
-    Ok(())
+    sites.catch_up_completely().await
 }
 
 async fn one_round(sites: &mut Sites<'_>, round: u32, runs_service: bool) -> Result<()> {

@@ -198,7 +198,11 @@ async fn old_deletion(sites: &mut Sites<'_>) -> Result<()> {
 }
 
 async fn longer_source_window(sites: &mut Sites<'_>) -> Result<()> {
+    let lapsing = sites.fork(&main(), "copy-unused", Target::Latest).await?;
+    pass_days(sites, 10).await?;
     sites.source_window = DAY * 30;
+    let retained = sites.maintain_source().await?.expiry.branches;
+    ensure!(retained[&lapsing].is_none(), "a longer window retains a lapsed branch again");
     sites.copy_window = DAY * 2;
     pass_days(sites, DAYS_TO_DELETION + 6).await?;
     let held_back = sites.maintain_copy().await?.copy_limit;
@@ -286,7 +290,12 @@ async fn long_outage(sites: &mut Sites<'_>) -> Result<()> {
         sites.maintain_source().await?;
         sleep(DAY * 2).await;
     }
-    ensure_stalled(&sites.catch_up().await?, "main", StallCode::CopyFellBehind)?;
+    let state = sites.catch_up().await?;
+    // A few histories delete none of the records that the copy lacks.
+    if state.is_complete() {
+        return sites.catch_up_completely().await;
+    }
+    ensure_stalled(&state, "main", StallCode::CopyFellBehind)?;
     ensure!(sites.maintain_copy().await?.copy_limit.is_some_and(|held| held.cause.contains("stalled")));
     Ok(())
 }
@@ -306,8 +315,8 @@ async fn moved_source(sites: &mut Sites<'_>) -> Result<()> {
 
 async fn idle_requests(sites: &mut Sites<'_>) -> Result<()> {
     const MINUTES: u32 = 5;
-    /// Each shard costs two requests, so 48 shards stay below 200 in all.
-    const OTHER_REQUESTS: u64 = 85;
+    /// Each of the three shards costs up to three further requests.
+    const OTHER_REQUESTS: u64 = 82;
     let requests =
         |store: &Store| store.requests().map(|(_, count)| count.answered + count.failed).sum::<u64>();
     let count = async {
@@ -319,7 +328,7 @@ async fn idle_requests(sites: &mut Sites<'_>) -> Result<()> {
     let (per_minute, ()) = tokio::join!(count, sites.follow_for(FULL_PASS_INTERVAL * (MINUTES + 2)));
     let branches = sites.moments.len() as u64;
     ensure!(
-        (60..=branches * (3 * 2 + OTHER_REQUESTS)).contains(&per_minute),
+        (60..=branches * (3 * 3 + OTHER_REQUESTS)).contains(&per_minute),
         "{per_minute} requests a minute"
     );
 

@@ -97,9 +97,11 @@ impl<'a> Sites<'a> {
                     ..StoreFaults::random(&mut self.random)
                 };
             }
-            // The initial transfer stores an object as it arrives. Its verification then rejects the copy, which a system test covers.
+            // Like a move, the initial transfer trusts listings, and stores an object as it arrives. A system test shows that its
+            // verification rejects a corrupt one.
             if self.arrivals.is_empty() {
                 faults.damaged_bodies = 0;
+                faults.stale_lists = 0;
             }
             link.set(faults);
         }
