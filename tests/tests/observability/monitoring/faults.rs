@@ -66,6 +66,11 @@ fn corrupt_archive(fixture: &Fixture) -> Result<()> {
     let drill =
         restore.clone().line("drill --latest --keep-free 0 --scratch").args([fixture.directory.path()]);
     drill.succeed()?;
+    restore
+        .clone()
+        .line("drill --sample 1MiB --keep-free 0 --scratch")
+        .args([fixture.directory.path()])
+        .succeed()?;
     corrupt_segments(&fixture.bucket, "faulty")?;
     drill.fail(3, &[])?;
     restore.line("verify --full").fail(3, &[]).map(drop)
@@ -151,8 +156,8 @@ fn create_lagging_cursor(node: &NodeProcess) -> Result<()> {
 
 /// Pauses the object store, and repeatedly pauses one node.
 fn stall_object_store(fixture: &mut Fixture) -> Result<()> {
-    // Only the next upload should block on the store. The request counter is updated every five seconds.
-    let idle = "sum(rate(duramen_archive_requests_total{cluster=\"slow\"}[11s])) == 0";
+    // No upload may be in flight yet. Reads never pause, because a node looks for restores. The counter is updated every five seconds.
+    let idle = "sum(rate(duramen_archive_requests_total{cluster=\"slow\",operation=\"create\"}[11s])) == 0";
     fixture.wait_for_data(120, idle, |_| Ok(()))?;
     fixture.bucket.server().signal(Signal::Stop)?;
     // An archive cycle starts with a read, but an `ack=archived` append starts an upload immediately.
