@@ -1,5 +1,6 @@
 """Prints the figures of "Second archive" in docs/reference/benchmarks.md, which has the command. It is not part of the test suite."""
 
+import json
 import os
 import shutil
 import socket
@@ -91,7 +92,8 @@ def watch(cluster, service, is_running):
     pending, delays, ages = {}, [], []
     newest = 0
     while is_running() or pending:
-        point = max(value for node in cluster.nodes for value in node.metric("duramen_archive_closed_through_timestamp_seconds"))
+        # The nodes' metric is only sampled, and would hide a part of the delay.
+        point = max(json.loads(node.admin("/admin/archive/status"))["closed_through"] or 0 for node in cluster.nodes) / 1e6
         if point > newest and is_running():
             newest, pending[point] = point, time.time()
         copied = service.recovery_point()

@@ -4,6 +4,7 @@ mod disasters;
 mod disk_full;
 mod failpoints;
 mod hydrate_crash;
+mod interrupted_leaving;
 mod lost_files;
 mod node_crash;
 mod point_in_time;
