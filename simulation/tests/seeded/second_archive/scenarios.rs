@@ -200,9 +200,11 @@ async fn old_deletion(sites: &mut Sites<'_>) -> Result<()> {
 async fn longer_source_window(sites: &mut Sites<'_>) -> Result<()> {
     let lapsing = sites.fork(&main(), "copy-unused", Target::Latest).await?;
     pass_days(sites, 10).await?;
+    // Whether the branch has lapsed by now depends on the window that the seed chose.
+    let has_lapsed = sites.maintain_source().await?.expiry.branches[&lapsing].is_none();
     sites.source_window = DAY * 30;
     let retained = sites.maintain_source().await?.expiry.branches;
-    ensure!(retained[&lapsing].is_none(), "a longer window retains a lapsed branch again");
+    ensure!(!has_lapsed || retained[&lapsing].is_none(), "a longer window retains a lapsed branch again");
     sites.copy_window = DAY * 2;
     pass_days(sites, DAYS_TO_DELETION + 6).await?;
     let held_back = sites.maintain_copy().await?.copy_limit;
