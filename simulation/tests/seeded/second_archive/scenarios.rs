@@ -9,7 +9,7 @@ use duramen_archive::second_archive::{CopyState, StallCode, detach};
 use duramen_archive::{Branch, BranchView, DeletionMarker, Floor, Hold, MAX_PUT_BYTES, ObjectKey, Store};
 use duramen_restore_core::copy_service::{FULL_PASS_INTERVAL, ServiceError};
 use duramen_restore_core::{DeletionPlan, Target};
-use duramen_simulation::observe;
+use duramen_simulation::{StoreFaults, observe};
 use duramen_types::HybridTime;
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
@@ -19,7 +19,7 @@ use super::sites::{Moment, Sites, main, new_store, recovery_point};
 use super::{days, forgery};
 use crate::expiry::{DAY, stop};
 
-pub const SCENARIOS: u64 = 14;
+pub const SCENARIOS: u64 = 15;
 /// Long enough for a horizon to pass a time, and for the segments that only that time needs to be deleted.
 const DAYS_TO_DELETION: u32 = 18;
 
@@ -38,7 +38,8 @@ pub async fn play(sites: &mut Sites<'_>, number: u64) -> Result<&'static str> {
         10 => ("an outage that is too long", Box::pin(long_outage(sites)).await),
         11 => ("a source that moves", Box::pin(moved_source(sites)).await),
         12 => ("the requests of an idle service", Box::pin(idle_requests(sites)).await),
-        _ => ("an outage during a merge", Box::pin(outage_during_merge(sites)).await),
+        13 => ("an outage during a merge", Box::pin(outage_during_merge(sites)).await),
+        _ => ("initial transfers with stale listings", Box::pin(stale_listings(sites)).await),
     };
     outcome.context(name).map(|()| name)
 }
@@ -313,6 +314,29 @@ async fn moved_source(sites: &mut Sites<'_>) -> Result<()> {
     sites.links[0] = link;
     sites.work(&main()).await?;
     sites.catch_up_completely().await
+}
+
+/// One store has stale listings. An initial transfer may fail, but one that succeeds must lead to a complete copy.
+async fn stale_listings(sites: &mut Sites<'_>) -> Result<()> {
+    const TRANSFERS: usize = 12;
+    const MAX_ATTEMPTS: u32 = 200;
+    pass_days(sites, 12).await?;
+    for transfer in 0..TRANSFERS {
+        sites.replace_copy();
+        let faults = StoreFaults { stale_lists: sites.random.random_range(50..400), ..StoreFaults::clear() };
+        sites.links[transfer % 2].set(faults);
+        for _ in 0..MAX_ATTEMPTS {
+            if sites.service().await.is_ok() {
+                break;
+            }
+        }
+        let checked = async {
+            sites.catch_up_completely().await?;
+            sites.verify_copy().await
+        };
+        checked.await.with_context(|| format!("after transfer {transfer}"))?;
+    }
+    Ok(())
 }
 
 async fn idle_requests(sites: &mut Sites<'_>) -> Result<()> {

@@ -89,7 +89,8 @@ impl<'a> Sites<'a> {
     }
 
     pub fn set_faults(&mut self, is_faulty: bool) {
-        for link in &self.links {
+        let consistent = self.random.random_range(0..self.links.len());
+        for (number, link) in self.links.iter().enumerate() {
             let mut faults = StoreFaults::clear();
             if is_faulty {
                 faults = StoreFaults {
@@ -97,14 +98,23 @@ impl<'a> Sites<'a> {
                     ..StoreFaults::random(&mut self.random)
                 };
             }
-            // Like a move, the initial transfer trusts listings, and stores an object as it arrives. A system test shows that its
-            // verification rejects a corrupt one.
+            // Like a move, the initial transfer stores an object as it arrives. A system test shows that its verification rejects a
+            // corrupt one.
             if self.arrivals.is_empty() {
                 faults.damaged_bodies = 0;
-                faults.stale_lists = 0;
+                // The verification lists the copy, and is the check on the source's listings.
+                if number == consistent {
+                    faults.stale_lists = 0;
+                }
             }
             link.set(faults);
         }
+    }
+
+    /// Abandons the copy for an empty location.
+    pub fn replace_copy(&mut self) {
+        (self.copy, self.links[1]) = new_store(self.world, self.random.random());
+        self.arrivals.clear();
     }
 
     /// Starts a new service process.
