@@ -73,6 +73,8 @@ def test_every_node_describes_and_protects_an_active_group(cluster, topic, group
                 with pytest.raises(CommandError, match="invalid_argument"):
                     node.ctl_json("group", *command, group)
     append(node, topic, "b", 77)
+    # A consumer that is closed during a rebalance may not leave the group, and then has to time out.
+    wait_until_equal(lambda: node.ctl_json("group", "list", "--topic", topic)[0]["member_count"], 0)
     [found] = node.ctl_json("group", "list", "--topic", topic)
     assert (found["state"], found["lag_records"]) == ("Empty", 77)
 

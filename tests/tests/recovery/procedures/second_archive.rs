@@ -137,9 +137,12 @@ fn second_site_takes_over_after_the_first_site_and_its_key_are_lost() -> Result<
         east.run("systemctl restart duramen")?;
         let status = east.run("duramenctl archive status")?;
         ensure!(status.contains("second archive") && status.contains("west: "), "{status}");
-        let metrics = east.run("curl $DURAMEN_ADMIN/metrics")?;
-        ensure!(metrics.contains("duramen_second_archive_failing{copy=\"west\"} 0"), "{metrics}");
-        Ok(())
+        // The metrics are sampled after the node has read the report.
+        Deadline::after_secs(20).wait(|| {
+            east.run(
+                "curl -s $DURAMEN_ADMIN/metrics | grep -Fx 'duramen_second_archive_failing{copy=\"west\"} 0'",
+            )
+        })
     })?;
 
     drop(east);
