@@ -113,7 +113,10 @@ async fn dry_run(
     }
     print::show(common, &json!({ "dry_run": true, "plans": plans }), || {
         let text: String = plans.iter().map(|plan| print::plan(plan, &PlanDetails::default())).collect();
-        format!("{text}the restore fits into {}; nothing was changed (dry run)\n", options.scratch.display())
+        format!(
+            "{text}the restore fits into {}\nnothing was changed (dry run), so the permission to write to the archive was not tested\n",
+            options.scratch.display()
+        )
     })?;
     Ok(CommandOutcome::Done)
 }

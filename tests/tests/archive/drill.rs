@@ -117,7 +117,8 @@ fn clean_drill_compares_everything_and_leaves_only_a_report() -> Result<()> {
     node.terminate()?;
 
     let before = archive.keys("")?;
-    command(&archive)?.line("--dry-run").succeed()?;
+    let plan = command(&archive)?.line("--dry-run").succeed()?;
+    ensure!(plan.contains("was not tested"), "{plan}");
     ensure!(!archive.path("scratch").exists());
     command(&archive)?.line("--target-name absent").fail(5, &[])?;
     command(&archive)?.line("--branch absent").fail(5, &[])?;
