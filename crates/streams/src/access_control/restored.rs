@@ -25,7 +25,7 @@ const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(10);
 impl Access {
     /// Takes over the parent's tokens and limits. Returns the tokens whose mapping or SCRAM keys must wait for a higher feature level.
     pub async fn accept_restored(&self) -> Result<Vec<TokenName>> {
-        let mut parents = self.parents_table().await?.ok_or_else(|| {
+        let mut parents = self.parents_table().await.map_err(with_advice)?.ok_or_else(|| {
             Error::new(
                 Code::InvalidArgument,
                 "this cluster was not restored, so there are no tokens to accept",
@@ -209,6 +209,17 @@ impl Access {
         }
         Ok(newer_cluster != table.cluster)
     }
+}
+
+fn with_advice(mut error: Error) -> Error {
+    if error.code == Code::Corruption {
+        error.message = format!(
+            "cannot read the tokens from before the restore: {}. Put that object back from a copy of the archive, or make new \
+             tokens with `duramenctl token create`",
+            error.message
+        );
+    }
+    error
 }
 
 /// The branches whose tokens `branch` inherits, the nearest first. A restore branch continues the one that it replaces, not its parent.
