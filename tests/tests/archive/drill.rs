@@ -117,7 +117,11 @@ fn clean_drill_compares_everything_and_leaves_only_a_report() -> Result<()> {
     node.terminate()?;
 
     let before = archive.keys("")?;
-    let plan = command(&archive)?.line("--dry-run").succeed()?;
+    command(&archive)?.line("--dry-run").succeed()?;
+    let plan = archive
+        .restore("drill --dry-run --keep-free 0 --scratch")?
+        .args([archive.path("scratch")])
+        .succeed()?;
     ensure!(plan.contains("was not tested"), "{plan}");
     ensure!(!archive.path("scratch").exists());
     command(&archive)?.line("--target-name absent").fail(5, &[])?;
