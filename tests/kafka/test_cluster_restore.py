@@ -248,8 +248,9 @@ def test_newest_tokens_work_unless_they_are_left_out(tmp_path, keeps_tokens):
             # A later restore must not accept them either.
             restore(node, "--as-of", before, confirm=FIRST)
             wait_for("the warning", lambda: "accept-restored" in node.log.read_text().rsplit("restarting", 1)[1])
-            with pytest.raises(CommandError, match="accept-restored"):
+            with pytest.raises(CommandError, match="unauthenticated"):
                 read_with("later")
+            assert "accept-restored" not in node.ctl("health", *admin)
             node.ctl("token", "accept-restored", *admin)
         assert read_with("later") == ["good"]
         with pytest.raises(CommandError, match="unauthenticated"):

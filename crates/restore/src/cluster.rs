@@ -83,7 +83,7 @@ pub enum ClusterError {
     Copy(BranchName),
     #[error(
         "the cluster on {0} is running below feature level 4, where only empty nodes follow a restore. Run `duramenctl cluster finalize` \
-         first. Or stop its nodes, run this command again, and start them with empty data directories"
+         first. Or stop its nodes, run this command again 15 seconds after the last upload, and start them with empty data directories"
     )]
     AliveBelowLevel(BranchName),
     #[error(

@@ -117,7 +117,14 @@ impl Access {
                 table.restrict(&own.restrictions);
                 table.tokens.retain(|token| own.tokens.iter().all(|other| other.hash != token.hash));
             }
-            if accepts && table.is_some() && !self.was_restored_without_tokens().await? {
+            if table.is_some() && self.was_restored_without_tokens().await? {
+                // Neither the health check nor a client's error may ask for tokens that an intruder may have created.
+                table = None;
+                tracing::warn!(
+                    "the restore has left out the earlier tokens; `duramenctl token accept-restored` would admit all of them, \
+                     including those that were created after the restored time"
+                );
+            } else if accepts && table.is_some() {
                 self.accept_restored().await?;
                 self.trail.record(&Entry::of_node("accept_restored", "ok"));
             } else if table.as_ref().is_some_and(|table| !table.tokens.is_empty()) {
