@@ -157,6 +157,9 @@ pub struct Expire {
     /// Also extend the Object Lock of the objects that would otherwise lose it, even if the other steps fail
     #[arg(long, conflicts_with_all = ["pause", "reset_clock"])]
     pub extend_locks: bool,
+    /// Extend every lock, and not only those that are due; for objects that were hidden by delete markers
+    #[arg(long, requires = "extend_locks")]
+    pub all_locks: bool,
     /// Change the archive, instead of doing a dry run
     #[arg(long)]
     pub delete: bool,
@@ -216,7 +219,7 @@ pub struct CopyArgs {
     /// Catch up and exit, with 1 if a branch has stalled
     #[arg(long, requires = "follow", conflicts_with_all = ["dry_run", "finish", "check", "abort", "detach"])]
     pub once: bool,
-    /// Also fail if the source is still being written, which takes 15 seconds to tell; for a switchover
+    /// Also fail if the source gets writes within 15 seconds, or if a failover would leave out archived records; for a switchover
     #[arg(long = "final", requires = "once")]
     #[arg(conflicts_with_all = ["listen", "dry_run", "finish", "check", "abort", "detach"])]
     pub is_final: bool,

@@ -3,7 +3,8 @@
 use std::io::{IsTerminal as _, stdin};
 use std::time::Duration;
 
-use duramen_archive::{Branch, Floor, Identity, Store};
+use duramen_archive::object_lock::LockScope;
+use duramen_archive::{AccessProblem, Branch, Floor, Identity, Store};
 use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
 use duramen_tiering::expiry::{Error, Options};
@@ -22,7 +23,13 @@ const HORIZON_MARGIN: Duration = Duration::from_secs(24 * 3600);
 pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Result<()> {
     if store.key().is_some() {
         // Unwrap the key first, because an unavailable KMS has its own exit code.
-        Identity::open(store).await?;
+        match Identity::open(store).await {
+            // The locks don't need the key.
+            Err(error)
+                if arguments.extend_locks
+                    && error.access_problem() != Some(AccessProblem::KmsUnavailable) => {}
+            opened => _ = opened?,
+        }
     }
     if arguments.reset_clock {
         return reset_clock(store, json).await;
@@ -44,7 +51,8 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
     if maintained.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Error::Usage(_)))) {
         return maintained;
     }
-    match (maintained, locks::run(store, !arguments.delete, json).await) {
+    let scope = if arguments.all_locks { LockScope::All } else { LockScope::Due };
+    match (maintained, locks::run(store, scope, !arguments.delete, json).await) {
         (Err(first), Err(second)) => Err(anyhow::anyhow!("{first:#}\n{second:#}")),
         (maintained, locked) => maintained.and(locked),
     }

@@ -4,6 +4,7 @@ mod evidence;
 mod health;
 mod listener;
 mod reporter;
+mod switchover;
 
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
 use duramen_archive::Store;
 use duramen_archive::second_archive::CopyState;
-use duramen_restore_core::cluster::QUIET_PERIOD;
 use duramen_restore_core::copy_service::{CopyMonitor, CopyService, ServiceError};
 use duramen_text::when;
 use duramen_types::access::redacted;
@@ -134,7 +134,8 @@ async fn once(
     let mut service = open(source, destination, monitor, json).await?;
     let mut state = service.catch_up().await?;
     if is_final && state.is_complete() {
-        state = confirm_quiet(&mut service, monitor, &state, json).await?;
+        state = switchover::confirm_quiet(&mut service, monitor, &state, json).await?;
+        switchover::check_restore_would_be_whole(destination, &state).await?;
     }
     let seconds = destination.clock().monotonic().saturating_sub(start).as_secs_f64();
     let bytes = monitor.status().bytes;
@@ -153,7 +154,7 @@ async fn once(
             ByteSize(bytes),
             destination.url()
         ))?;
-        print_line(&describe_recovery_point(state.recovery_point()))?;
+        print_line(&describe_recovery_point(&state))?;
     }
     let reported = match reporter {
         Some(reporter) => reporter.report().await,
@@ -168,39 +169,15 @@ async fn once(
     reported
 }
 
-/// Catches up again after a while, and fails if that has brought anything new. A running service may have copied it first.
-async fn confirm_quiet(
-    service: &mut CopyService,
-    monitor: &CopyMonitor,
-    before: &CopyState,
-    json: bool,
-) -> anyhow::Result<CopyState> {
-    let progress = |state: &CopyState| {
-        (
-            monitor.status().bytes,
-            Vec::from_iter(state.live_branches().map(|(_, branch)| branch.recovery_point)),
-        )
-    };
-    let first = progress(before);
-    log(
-        "note",
-        &format!("checking that the source stays quiet for {}", when::format_duration(QUIET_PERIOD)),
-        json,
+fn describe_recovery_point(state: &CopyState) -> String {
+    let restorable = state.live_branches().filter(|(_, branch)| branch.recovery_point > HybridTime::ZERO);
+    let points = Vec::from_iter(
+        restorable.map(|(name, branch)| format!("{} on branch {name}", when::format(branch.recovery_point))),
     );
-    sleep(QUIET_PERIOD).await;
-    let state = service.catch_up().await?;
-    ensure!(
-        progress(&state) == first,
-        "the source is still being written, so a failover would lose records; stop every node of the first site, and run this again"
-    );
-    Ok(state)
-}
-
-fn describe_recovery_point(time: HybridTime) -> String {
-    match time {
-        HybridTime::ZERO => "the source has archived no recovery point yet".to_owned(),
-        time => format!("the copy's recovery point is {}", when::format(time)),
+    if points.is_empty() {
+        return "the source has archived no recovery point yet".to_owned();
     }
+    format!("the copy's recovery point is {}", points.join(", and "))
 }
 
 /// Logs each new problem and each copied restore, and the end of all problems. It never returns.
@@ -219,11 +196,7 @@ async fn log_changes(monitor: &CopyMonitor, json: bool) {
             if is_following && !was_following {
                 log(
                     "note",
-                    &format!(
-                        "following {}; {}",
-                        state.source.url,
-                        describe_recovery_point(state.recovery_point())
-                    ),
+                    &format!("following {}; {}", state.source.url, describe_recovery_point(state)),
                     json,
                 );
             }

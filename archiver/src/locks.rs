@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use duramen_archive::Store;
-use duramen_archive::object_lock::{LockMode, LockReport, extend_locks};
+use duramen_archive::object_lock::{LockMode, LockReport, LockScope, extend_locks};
 use duramen_text::progress::ProgressDisplay;
 use duramen_text::when;
 use duramen_types::counted;
 
-pub async fn run(store: &Store, dry_run: bool, json: bool) -> anyhow::Result<()> {
+pub async fn run(store: &Store, scope: LockScope, dry_run: bool, json: bool) -> anyhow::Result<()> {
     let display = ProgressDisplay::new("locking");
-    let report = extend_locks(store, dry_run, &|| display.advance(1, 0)).await;
+    let report = extend_locks(store, scope, dry_run, &|| display.advance(1, 0)).await;
     drop(display);
-    let report = report.context("cannot extend the locks")?;
+    let report = report.context("the extension of the locks has failed")?;
     if json {
         return crate::print_line(&serde_json::json!({ "locks": report, "dry_run": dry_run }).to_string());
     }
@@ -47,7 +47,7 @@ pub async fn run(store: &Store, dry_run: bool, json: bool) -> anyhow::Result<()>
         format!("would extend the locks of {amount}; add --delete to apply")
     } else {
         format!(
-            "extended the locks of {amount}; all are locked until at least {:.10}",
+            "extended the locks of {amount}; all objects without a delete marker are locked until at least {:.10}",
             when::format(locked_until)
         )
     })

@@ -4,7 +4,11 @@
 //! and every object stays locked for at least half a period after the last completed run. `_locks/{number}` records that run. All times
 //! come from the store, because a compliance lock can't be shortened.
 //!
+//! The bucket's default may have been off when an object was stored, so a run also reads the lock of each object that is new to it.
+//!
 //! Every version of an object is extended for as long as the object exists. The run can't tell an intruder's overwrite from a repair.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::HybridTime;
@@ -21,6 +25,8 @@ const DOCUMENT: Document = Document { format: "duramen-lock-extension", oldest: 
 const MAX_CONCURRENT_OBJECTS: usize = 32;
 /// One odd object must not cost the others their locks, but a missing permission ends the run after this many.
 const MAX_FAILURES: usize = 256;
+/// How far an object's time may be from the end of its upload, at which it appears in listings and gets its lock.
+const MAX_UPLOAD_TIME: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
@@ -35,6 +41,8 @@ pub enum LockError {
          s3:GetObjectRetention and s3:PutObjectRetention on the prefix"
     )]
     Denied { reason: String },
+    #[error("every lock was extended, but the run can't be recorded: {0}")]
+    Unrecorded(Error),
     #[error(transparent)]
     Archive(#[from] Error),
 }
@@ -69,18 +77,27 @@ impl Extension {
         half_periods(self.time) > half_periods(last.time)
     }
 
-    /// Returns the number of the last record, and that record unless it is unreadable.
-    async fn last(store: &Store) -> crate::Result<(u64, Option<Self>)> {
+    /// Whether this run may have missed an object that was stored at `modified`.
+    fn may_have_missed(&self, modified: HybridTime) -> bool {
+        modified.after(MAX_UPLOAD_TIME) > self.time
+    }
+
+    /// The number of the last record, or 0.
+    async fn last_number(store: &Store) -> crate::Result<u64> {
         let listed = store.list(LOCKS, None);
         let number = listed.try_fold(0, async |last, object| match DocumentKey::parse(&object.path) {
             Some(DocumentKey::LockExtension(number)) => Ok(number),
             _ => Ok(last),
         });
-        let number = number.await?;
+        number.await
+    }
+
+    /// Returns `None` if the record is missing or unreadable.
+    async fn read(store: &Store, number: u64) -> crate::Result<Option<Self>> {
         match store.read_document(&DocumentKey::LockExtension(number), MAX_DOCUMENT_BYTES, Self::decode).await
         {
-            Err(error) if error.is_unreadable() => Ok((number, None)),
-            read => Ok((number, read?)),
+            Err(error) if error.is_unreadable() => Ok(None),
+            read => read,
         }
     }
 
@@ -117,7 +134,15 @@ enum Outcome {
 
 /// When the last completed run of [`extend_locks`] began.
 pub async fn last_extension(store: &Store) -> crate::Result<Option<HybridTime>> {
-    Ok(Extension::last(store).await?.1.map(|run| run.time))
+    Ok(Extension::read(store, Extension::last_number(store).await?).await?.map(|run| run.time))
+}
+
+/// The objects whose locks a run extends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LockScope {
+    Due,
+    /// An object that a delete marker has hidden from an earlier run may have missed its turn.
+    All,
 }
 
 /// Extends the locks that are due, and records the run. A dry run only counts them. `observer` is called for each extended object.
@@ -125,16 +150,26 @@ pub async fn last_extension(store: &Store) -> crate::Result<Option<HybridTime>> 
 /// The run reads no history, so it also works in a damaged archive. After an error, the next run repeats the work.
 pub async fn extend_locks(
     store: &Store,
+    scope: LockScope,
     dry_run: bool,
     observer: &(dyn Fn() + Sync),
 ) -> Result<LockReport, LockError> {
     let client = RetentionClient::open(store).await?.ok_or(LockError::NotS3)?;
-    // A wrong prefix must not get locks that nobody can remove.
-    Identity::open(store).await?;
+    let number = Extension::last_number(store).await?;
+    let unreadable_identity = match Identity::open(store).await {
+        Ok(_) => None,
+        // A wrong prefix must not get locks that nobody can remove.
+        Err(error) if number == 0 || error.is_retryable() => return Err(error.into()),
+        // An intruder may have overwritten it, and then the locks matter most.
+        Err(error) => Some(error),
+    };
     let default = client.default_retention().await.map_err(LockError::of_lock_request)?;
     let DefaultRetention { mode, period, now } = default.ok_or(LockError::NoDefault)?;
     let run = Extension { time: now, mode, period_seconds: period.as_secs() };
-    let (number, last) = Extension::last(store).await?;
+    let last = match (scope, &unreadable_identity) {
+        (LockScope::Due, None) => Extension::read(store, number).await?,
+        _ => None,
+    };
     let locked_until = now.after(period / 2);
     let mut report = LockReport {
         mode,
@@ -158,7 +193,9 @@ pub async fn extend_locks(
             std::future::ready(version.path == visible && is_part_of_archive(&version.path))
         })
         .map_ok(|version| async move {
-            let outcome = if !run.is_due(last.as_ref(), version.modified) {
+            let is_due = run.is_due(last.as_ref(), version.modified)
+                || lacks_default_lock(client, &version, last.as_ref(), period).await;
+            let outcome = if !is_due {
                 Outcome::NotDue
             } else if dry_run {
                 Outcome::Extended(mode)
@@ -192,6 +229,9 @@ pub async fn extend_locks(
     if let Some(first) = failures.into_iter().next() {
         return Err(LockError::of_lock_request(first));
     }
+    if let Some(error) = unreadable_identity {
+        return Err(if dry_run { error.into() } else { LockError::Unrecorded(error) });
+    }
     if !dry_run {
         // A concurrent run may have taken the number, and has then done the same work.
         store.ensure_document(&DocumentKey::LockExtension(number.saturating_add(1)), run.encode()).await?;
@@ -201,6 +241,20 @@ pub async fn extend_locks(
 
 fn is_part_of_archive(path: &str) -> bool {
     (ObjectKey::parse(path).is_some() || DocumentKey::parse(path).is_some()) && !path.starts_with(CHECKS)
+}
+
+/// Whether a version that is new since the last run is locked for less than the period. An unreadable lock counts as missing, because a
+/// store answers with an error if there is none.
+async fn lacks_default_lock(
+    client: &RetentionClient<'_>,
+    version: &ObjectVersion,
+    last: Option<&Extension>,
+    period: Duration,
+) -> bool {
+    let Some((modified, last)) = version.modified.zip(last) else { return true };
+    let expected = modified.after(period).before(MAX_UPLOAD_TIME);
+    last.may_have_missed(modified)
+        && !matches!(client.retention(version).await, Ok(Some((_, until))) if until >= expected)
 }
 
 /// Returns the mode of the version's lock.
@@ -227,8 +281,6 @@ async fn extend(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -184,6 +184,70 @@ fn deletion_of_a_branch_is_reported_and_never_copied() -> Result<()> {
 }
 
 #[test]
+fn branch_that_is_deleted_on_both_sides_is_copied_while_its_node_writes() -> Result<()> {
+    let sites = Sites::start(|node| node)?;
+    sites.once()?.succeed()?;
+    let east = |command| Tool::restore(&sites.url("east"))?.line(command).succeed();
+    east("branch side --latest")?;
+    let settings = NodeSettings::in_directory(&sites.path("side")).archive_in_directory(&sites.path("east"));
+    let mut side = settings.set("archive.branch", "side").start()?;
+    let append = || {
+        Tool::ctl(&side)?.line("append extra").input("record").succeed()?;
+        Tool::ctl(&side)?.line("archive flush").succeed()
+    };
+    append()?;
+    let report = sites.once()?.succeed()?;
+    ensure!(report.contains("on branch main") && report.contains("on branch side"), "{report}");
+    east("branch delete side --confirm side")?;
+    sites.in_copy("branch delete side --confirm side")?.succeed()?;
+    append()?;
+    side.terminate()?;
+    ensure!(sites.once()?.run()?.stderr.contains("`duramen-restore branch undelete side` on the copy"));
+    sites.in_copy("branch undelete side")?.succeed()?;
+    ensure!(!sites.once()?.run()?.stderr.contains("side"));
+    ensure!(sites.in_copy("export extra --branch side")?.succeed()?.lines().count() == 2);
+    Ok(())
+}
+
+#[test]
+fn final_pass_fails_if_a_failover_would_leave_out_records() -> Result<()> {
+    if duramen_tests::needs_full_tier() {
+        return Ok(());
+    }
+    let mut sites = Sites::start(|node| node.set("archive.segment_age", "1h"))?;
+    Tool::ctl(&sites.node)?.line("append orders --ack archived").input("unclosed").succeed()?;
+    sites.node.kill_9()?;
+    sites.once()?.line("--final").fail(1, &["1 record after its recovery point"])?;
+    ensure!(sites.copied_records()? == 10);
+
+    // This is what a failover leaves if it may not create `archive.json`.
+    sites.in_copy("cluster --latest --confirm main --wait 0s")?.run()?;
+    std::fs::remove_file(sites.path("west/archive.json"))?;
+    sites.once()?.line("--final").fail(1, &["an unfinished failover"]).map(drop)
+}
+
+#[test]
+fn horizon_of_a_copy_catches_up_at_once_when_its_source_gets_a_window() -> Result<()> {
+    let sites = Sites::start(|node| node)?;
+    let expire = |name| {
+        Ok::<_, anyhow::Error>(
+            Tool::archiver(&sites.url(name))?.line("expire --window 30d --delete --yes --json"),
+        )
+    };
+    sites.once()?.succeed()?;
+    ensure!(expire("west")?.run()?.code == 1);
+    let horizon = |name| {
+        let report: Value = serde_json::from_str(&expire(name)?.run()?.stdout)?;
+        report["floor"].as_u64().with_context(|| report.to_string())
+    };
+    let of_source = horizon("east")?;
+    sites.once()?.succeed()?;
+    let of_copy = horizon("west")?;
+    ensure!(of_source.abs_diff(of_copy) < 3_600_000_000, "{of_copy} instead of {of_source}");
+    Ok(())
+}
+
+#[test]
 fn node_rejects_the_other_sites_branch_of_the_same_name() -> Result<()> {
     if duramen_tests::needs_full_tier() {
         return Ok(());

@@ -7,7 +7,9 @@ use duramen_archive::second_archive::{
     BranchState, CopyState, Limit, SourceError, Stall, StallCode, StateLog, check_not_attached, is_copy,
     is_detached,
 };
-use duramen_archive::{Abandonment, Branch, DeletionMarker, Identity, check_not_moved};
+use duramen_archive::{
+    Abandonment, Branch, BranchView, Closed, DeletionMarker, Identity, Store, check_not_moved,
+};
 use duramen_failpoint::Rule;
 use duramen_types::{BranchName, HybridTime};
 use futures::StreamExt as _;
@@ -398,20 +400,27 @@ struct Deleted {
 fn pass_over<'a>(context: &'a Context, branch: &'a mut BranchCopy) -> BoxFuture<'a, Outcome> {
     Box::pin(async move {
         let name = branch.branch().name.clone();
-        let (in_source, in_copy) = futures::join!(
-            DeletionMarker::read(&context.source, &name),
-            DeletionMarker::read(&context.copy, &name)
-        );
-        let is_given_up = matches!((&in_source, &in_copy), (Ok(Some(_)), Ok(Some(_))));
+        let (in_source, in_copy) =
+            futures::join!(is_deleted(&context.source, &name), DeletionMarker::read(&context.copy, &name));
+        let is_given_up = matches!((&in_source, &in_copy), (Ok(true), Ok(Some(_))));
         let copied = if is_given_up { Ok(()) } else { branch.full_pass().await };
         match (in_source.map_err(Fault::in_source), in_copy.map_err(Fault::in_copy)) {
-            (Ok(in_source), Ok(in_copy)) => Outcome {
-                copied,
-                deleted: Some(Deleted { in_source: in_source.is_some(), in_copy: in_copy.is_some() }),
-            },
+            (Ok(in_source), Ok(in_copy)) => {
+                Outcome { copied, deleted: Some(Deleted { in_source, in_copy: in_copy.is_some() }) }
+            }
             (Err(fault), _) | (_, Err(fault)) => Outcome { copied: copied.and(Err(fault)), deleted: None },
         }
     })
+}
+
+/// Whether the branch has a deletion marker that no node has suspended by writing to the branch.
+async fn is_deleted(source: &Store, name: &BranchName) -> duramen_archive::Result<bool> {
+    let Some(marker) = DeletionMarker::read(source, name).await? else { return Ok(false) };
+    // One listing usually saves reading every shard's manifests.
+    if Closed::first_since(source, name, marker.deleted).await?.is_none() {
+        return Ok(true);
+    }
+    Ok(!marker.is_suspended(&BranchView::open(source, name).await?).await?)
 }
 
 async fn check_identity(context: &Context) -> fault::Result<()> {

@@ -58,6 +58,10 @@ pub(super) async fn next(
         _ if !has_window => HybridTime::ZERO,
         (Some(requested), _) => validate_requested(requested, expiring, now.before(window))?,
         (None, None) => horizon_for(now).min(witnessed),
+        // A copy's limit has kept it from starting, because the source had no window.
+        (None, Some(last)) if copy.is_some() && last.time == HybridTime::ZERO => {
+            horizon_for(now).min(witnessed)
+        }
         // The horizon advances with elapsed time. It catches up at twice that speed if the writers' timestamps confirm that it lags.
         (None, Some(last)) => {
             // A node has written those timestamps itself, so a wrong clock would confirm itself.

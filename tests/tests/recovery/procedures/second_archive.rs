@@ -174,8 +174,13 @@ fn second_site_takes_over_after_the_first_site_and_its_key_are_lost() -> Result<
 #[test]
 fn records_that_missed_the_copy_are_imported_whatever_their_timestamps() -> Result<()> {
     let Some((east, west)) = start()? else { return Ok(()) };
+    east.run("seq 3 | duramenctl append payments; seq 3 | duramenctl append trimmed")?;
+    east.machine.append()?;
+    west.wait_for_records(20)?;
     west.run("systemctl disable --now duramen-copy@west")?;
-    east.run(r#"echo '{"value":"late","timestamp":1000}' | duramenctl append orders --import; systemctl stop duramen"#)?;
+    east.run(r#"echo '{"value":"late","timestamp":1000}' | duramenctl append orders --import"#)?;
+    east.run("echo 4 | duramenctl append payments; echo 4 | duramenctl append trimmed; echo 4 | duramenctl append new")?;
+    east.run("duramenctl stream trim trimmed 4; systemctl stop duramen")?;
     let plan = west.fail_over("main")?;
     let restored = plan
         .lines()
@@ -189,7 +194,14 @@ fn records_that_missed_the_copy_are_imported_whatever_their_timestamps() -> Resu
     west.machine.fail(&procedure, "export", 3)?;
     east.run(BRING_BACK)?;
     west.run(&procedure)?;
-    ensure!(west.machine.count(READ)? == 11 && west.run(READ)?.contains("late"));
+    ensure!(west.machine.count(READ)? == 21 && west.run(READ)?.contains("late"));
+
+    // Each stream gets only its own records, and none if the comparison would miss some.
+    for (stream, code, records) in [("payments", 0, 4), ("trimmed", 1, 3), ("new", 5, 0)] {
+        let ran = west.machine.try_run(&procedure.replace("orders", stream))?;
+        let found = west.machine.try_run(&format!("duramenctl read {stream} 2>/dev/null"))?.output;
+        ensure!((ran.code, found.lines().count()) == (code, records), "{stream}: {ran:?} {found}");
+    }
     Ok(())
 }
 

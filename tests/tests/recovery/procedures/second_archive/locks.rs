@@ -98,6 +98,29 @@ fn locks_are_extended_and_the_recipe_recovers_overwritten_objects() -> Result<()
 }
 
 #[test]
+fn object_without_a_lock_gets_one_and_an_overwritten_identity_stops_nothing() -> Result<()> {
+    let create = "aws s3api create-bucket --bucket west --object-lock-enabled-for-bucket";
+    let Some((_east, west)) = start_with(&format!("{create}; {}", lock_for(30)))? else { return Ok(()) };
+    west.run("systemctl disable --now duramen-copy@west")?;
+    extend(&west, "--delete")?;
+    let unlocked = "main/shard-0001/snapshots/00000000000000009999";
+    west.run(&format!(
+        "aws s3api put-object-lock-configuration --bucket west --object-lock-configuration ObjectLockEnabled=Enabled
+         echo | aws s3 cp - s3://west/log/{unlocked}; {}",
+        lock_for(30)
+    ))?;
+    west.machine.try_run("duramen-archiver expire --extend-locks --delete")?;
+    ensure!(west.run("date -u -d '+28 days' +%F")? < locked_until(&west, unlocked)?);
+    let (due, objects) = extend(&west, "--all-locks")?;
+    ensure!(due == objects && extend(&west, "")?.0 == 0);
+
+    west.run(&format!("echo garbage | aws s3 cp - s3://west/log/pending.json; {}", lock_for(60)))?;
+    ensure!(west.machine.try_run("duramen-archiver expire --extend-locks --delete")?.code != 0);
+    ensure!(west.run("date -u -d '+56 days' +%F")? < locked_until(&west, "branches/main.json")?);
+    Ok(())
+}
+
+#[test]
 fn every_page_of_a_long_listing_is_extended() -> Result<()> {
     let create = "aws s3api create-bucket --bucket west --object-lock-enabled-for-bucket";
     let Some((_east, west)) = start_with(&format!("{create}; {}", lock_for(1)))? else { return Ok(()) };
