@@ -36,6 +36,7 @@ mod compression;
 mod error;
 mod fetched;
 mod header;
+mod header_names;
 mod record;
 mod transactional;
 mod validate;

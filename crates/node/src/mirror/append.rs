@@ -1,6 +1,8 @@
 //! Appends the batches that a mirror has fetched, at their original offsets.
 
 use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use duramen_api::{Code, Error, Result, StreamRef, invalid_batch};
 use duramen_types::batch::{self, Batch, FetchedBatch};
@@ -40,10 +42,23 @@ async fn append_partition(
 ) -> Result<()> {
     let stream = StreamRef { tenant: tenant.clone(), name: copied.stream.clone() };
     node.local.shards.check_recovered(&stream)?;
-    let mut items = Items { stream: copied.id, generation, next: copied.offsets.start, list: Vec::new() };
+    let mut items =
+        Items { stream: copied.id, generation, next: copied.offsets.start, list: Vec::new(), repaired: None };
     let converted = items.convert(copied, node.local.settings.limits.max_batch_bytes).await;
     node.catalog.append_own(&stream, items.list).await?;
+    if let Some(offset) = items.repaired {
+        warn_of_header_names(&stream, offset, node.local.uptime());
+    }
     converted.map_err(|error| invalid_batch(&stream, &error))
+}
+
+/// Logs at most once a minute, because one producer may put such a name in every record.
+fn warn_of_header_names(stream: &StreamRef, offset: Offset, uptime: Duration) {
+    static LAST_MINUTE: AtomicU64 = AtomicU64::new(u64::MAX);
+    let minute = uptime.as_secs() / 60;
+    if LAST_MINUTE.swap(minute, Ordering::Relaxed) != minute {
+        tracing::warn!(%stream, %offset, "replaced invalid UTF-8 in the header names of a mirrored batch");
+    }
 }
 
 /// Stored batches that cover a range of offsets without a hole.
@@ -52,6 +67,8 @@ struct Items {
     generation: HybridTime,
     next: Offset,
     list: Vec<AppendItem>,
+    /// The last batch whose header names were replaced.
+    repaired: Option<Offset>,
 }
 
 impl Items {
@@ -67,7 +84,15 @@ impl Items {
             let fetched = FetchedBatch::take(&mut bytes.clone())?
                 .filter(|fetched| !fetched.is_control && fetched.offsets.end <= copied.offsets.end)
                 .ok_or(batch::Error::Record { index: 0, reason: "its batch is incomplete or misplaced" })?;
-            if let Some((base, batch)) = fetched.to_stored(self.next)? {
+            let stored = fetched.to_stored(self.next).or_else(|error| {
+                let repaired = fetched.with_valid_header_names().ok_or(error)?;
+                if repaired.bytes.len() > limit {
+                    return Err(batch::Error::BatchTooLarge { size: repaired.bytes.len(), limit });
+                }
+                self.repaired = Some(fetched.offsets.start);
+                repaired.to_stored(self.next)
+            });
+            if let Some((base, batch)) = stored? {
                 self.fill(base, SourceMark { checksum: None, ..fetched.mark });
                 self.push(batch, fetched.mark);
             }

@@ -6,7 +6,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::header::{self, CONTROL_BIT, DELETE_HORIZON_BIT, Header, TRANSACTIONAL_BIT};
 use super::validate::field;
-use super::{Batch, BatchBuilder, Error, Limits, Options, Shape, TimestampType, into_mut, normalise};
+use super::{
+    Batch, BatchBuilder, Error, Limits, MAX_UNCOMPRESSED_BYTES, Options, Shape, TimestampType, compression,
+    header_names, into_mut, normalise,
+};
 use crate::mirror::SourceMark;
 use crate::{Offset, ProducerId};
 
@@ -69,6 +72,20 @@ impl FetchedBatch {
         header::patch(&mut bytes, header::ATTRIBUTES, &bits.to_be_bytes());
         header::patch(&mut bytes, header::PRODUCER_ID, &[0xff; header::COUNT - header::PRODUCER_ID]);
         Batch::from_trusted(normalise(bytes.freeze())?.1)
+    }
+
+    /// A copy in which the invalid UTF-8 of header names is replaced, or `None` if that isn't the batch's problem. It has the same mark,
+    /// and a stale checksum.
+    #[doc(hidden)]
+    pub fn with_valid_header_names(&self) -> Option<Self> {
+        let codec = self.open().ok()?.compression();
+        let (head, stored) = self.bytes.split_at_checked(header::LEN)?;
+        let records = compression::decompress(codec, stored, MAX_UNCOMPRESSED_BYTES).ok()?;
+        let mut bytes = head.to_vec();
+        compression::compress(codec, &header_names::repair(&records)?, &mut bytes).ok()?;
+        let length = i32::try_from(bytes.len().checked_sub(header::LEADER_EPOCH)?).ok()?;
+        header::patch(&mut bytes, LENGTH, &length.to_be_bytes());
+        Some(Self { bytes: bytes.into(), ..self.clone() })
     }
 
     /// Validates the records, and returns those from `from` on as a stored batch, with its first offset. It is `None` if there are none.

@@ -235,14 +235,14 @@ impl<'a> Iter<'a> {
 }
 
 /// Consumes and returns the next `len` bytes of `input`.
-fn take<'a>(input: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
+pub(super) fn take<'a>(input: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
     let (taken, rest) = input.split_at_checked(len)?;
     *input = rest;
     Some(taken)
 }
 
 /// Consumes a length-prefixed byte string from `input`. The inner `None` is null (length -1).
-fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+pub(super) fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match varint::read_i32(input)? {
         -1 => Some(None),
         len => take(input, usize::try_from(len).ok()?).map(Some),
