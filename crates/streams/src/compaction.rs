@@ -32,7 +32,7 @@ use duramen_types::compaction::Setback;
 use duramen_types::{FeatureLevel, HybridTime, StreamId};
 use tokio::time::{Instant, sleep};
 
-use self::candidate::{Candidate, OldestDirty};
+use self::candidate::{Candidate, OldestDirty, OldestUnread};
 use self::pass::Passes;
 use self::policy::SmallImages;
 use crate::read::Reads;
@@ -53,6 +53,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 struct StreamMemory {
     oldest_dirty: OldestDirty,
+    oldest_unread: OldestUnread,
     small_images: SmallImages,
     backoff: Option<Backoff>,
 }
@@ -128,7 +129,7 @@ impl ShardCompactor {
         let result = tokio::select! {
             biased;
             () = interrupted(&self.shard, stream) => return,
-            result = self.passes.run_if_due(stream, &mut memory.oldest_dirty, &mut memory.small_images) => result,
+            result = self.passes.run_if_due(stream, memory) => result,
         };
         match result {
             Ok(()) => memory.backoff = None,

@@ -20,6 +20,10 @@ use crate::topics::settings::max_message_bytes;
 #[derive(Debug, Default)]
 pub(super) struct OldestDirty(Option<(Range<Offset>, HybridTime)>);
 
+/// The first unread offset of a mirrored partition when it was last read, and its log time.
+#[derive(Debug, Default)]
+pub(super) struct OldestUnread(Option<(Offset, HybridTime)>);
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DuePass {
     pub(super) end: Offset,
@@ -54,8 +58,10 @@ pub(super) struct Candidate {
     is_enabled: bool,
     image_bytes: u64,
     created: HybridTime,
-    /// The latest log time that a pass may include.
-    cutoff: HybridTime,
+    /// The records up to this log time are old enough for a pass.
+    old_enough: HybridTime,
+    /// The first offset that a group on a mirror's source has not read.
+    oldest_unread: Option<Offset>,
     /// The tombstones of the marks up to this time have expired.
     tombstones_expired: HybridTime,
     /// Neither tombstones nor retention by age distinguish the marks up to this time.
@@ -79,12 +85,14 @@ impl Candidate {
         if is_just_restored || state.downtime().end() > Some(tombstones_expired) {
             tombstones_expired = HybridTime::ZERO;
         }
-        let mut cutoff = now.before(policy.min_age);
+        let mut old_enough = now.before(policy.min_age);
         if !policy.min_lag.is_zero() {
-            cutoff = cutoff.min(aged.before(policy.min_lag));
+            old_enough = old_enough.min(aged.before(policy.min_lag));
         }
         let retention =
             if topic.config.allows_deletion() { stream.config.retention.age_seconds } else { None };
+        let mirrored_cursors =
+            stream.cursors.iter().filter(|(name, _)| state.mirrors().owns_cursor(id, name));
         Some(Self {
             shard: Arc::clone(shard),
             id,
@@ -107,7 +115,8 @@ impl Candidate {
                 .and_then(|image| state.stream(image.id))
                 .map_or(0, |image| image.appended_bytes),
             created: stream.created,
-            cutoff,
+            old_enough,
+            oldest_unread: mirrored_cursors.map(|(_, cursor)| cursor.offset).min(),
             tombstones_expired,
             marks_expired: tombstones_expired.min(aged.before(Duration::from_secs(retention.unwrap_or(0)))),
         })
@@ -157,8 +166,8 @@ impl Candidate {
     }
 
     /// The backlog if the dirty batches have this size, and begin at the time `oldest`.
-    fn backlog(&self, dirty_bytes: u64, oldest: HybridTime) -> Backlog {
-        let oldest = Some(oldest).filter(|oldest| *oldest <= self.cutoff && dirty_bytes > 0);
+    fn backlog(&self, dirty_bytes: u64, oldest: HybridTime, cutoff: HybridTime) -> Backlog {
+        let oldest = Some(oldest).filter(|oldest| *oldest <= cutoff && dirty_bytes > 0);
         let tombstone = self.expired_marks().find(|mark| mark.tombstone_bytes > 0).map(|mark| mark.finished);
         let (first, written) = self
             .image
@@ -186,39 +195,67 @@ impl Candidate {
         }
     }
 
+    /// The latest log time that a pass may include. A group on a mirror's source holds it back for up to the recovery window, because
+    /// Kafka compacts much later than we do, and would still give that group each of its unread records.
+    pub(super) async fn cutoff(&self, reads: &Arc<Reads>, known: &mut OldestUnread) -> Result<HybridTime> {
+        let unread = self.oldest_unread.map_or(Offset::MAX, |offset| offset.max(self.dirty_start()));
+        if unread >= self.offsets.end || !self.may_be_due(self.dirty_since(), self.old_enough) {
+            return Ok(self.old_enough);
+        }
+        let time = match known.0 {
+            Some((offset, time)) if offset == unread => time,
+            _ => self.batch_at(reads, unread).await?.time,
+        };
+        known.0 = Some((unread, time));
+        let window_start = self.now.before(reads.local.settings.recovery_window);
+        Ok(self.old_enough.min(time.before(Duration::from_micros(1)).max(window_start)))
+    }
+
+    /// No dirty batch is older than this.
+    fn dirty_since(&self) -> HybridTime {
+        self.image.as_ref().map_or(self.created, |image| image.summary.log_time)
+    }
+
+    /// Whether a pass would be due if it could take all dirty batches, and they began at the time `oldest`.
+    fn may_be_due(&self, oldest: HybridTime, cutoff: HybridTime) -> bool {
+        let clean_bytes = self.image.as_ref().map_or(0, |image| image.summary.source_bytes);
+        self.policy.is_due(self.backlog(self.appended_bytes.saturating_sub(clean_bytes), oldest, cutoff))
+    }
+
     /// The pass that is due, if any. It refines an upper bound of the backlog only while that calls for a pass.
     pub(super) async fn due_pass(
         &self,
         reads: &Arc<Reads>,
         known: &mut OldestDirty,
+        cutoff: HybridTime,
     ) -> Result<Option<DuePass>> {
         let dirty = self.dirty_start()..self.offsets.end;
         let summary = self.image.as_ref().map(|image| image.summary);
         let clean_bytes = summary.map_or(0, |summary| summary.source_bytes);
-        let may_be_due = |oldest| {
-            self.policy.is_due(self.backlog(self.appended_bytes.saturating_sub(clean_bytes), oldest))
-        };
-        let earliest = summary.map_or(self.created, |summary| summary.log_time);
         if !self.is_enabled
             || self.is_postponed(self.appended_bytes)
             || dirty.is_empty()
-            || !may_be_due(earliest)
+            || !self.may_be_due(self.dirty_since(), cutoff)
         {
             return Ok(None);
         }
 
-        if known.0.as_ref().is_none_or(|(offsets, time)| offsets.start != dirty.start && may_be_due(*time)) {
+        if known
+            .0
+            .as_ref()
+            .is_none_or(|(offsets, time)| offsets.start != dirty.start && self.may_be_due(*time, cutoff))
+        {
             let first = self.batch_at(reads, dirty.start).await?;
             known.0 = Some((dirty.start..first.base.plus(first.records.into()), first.time));
         }
         // The newest batch is no backlog, whatever its age.
         let oldest = known.0.as_ref().filter(|(offsets, _)| offsets.end < dirty.end);
         let oldest = oldest.map_or(HybridTime::MAX, |(_, time)| *time);
-        if !may_be_due(oldest) {
+        if !self.may_be_due(oldest, cutoff) {
             return Ok(None);
         }
 
-        let (end, whole_entries_end) = self.pass_ends(reads).await?;
+        let (end, whole_entries_end) = self.pass_ends(reads, cutoff).await?;
         let shard = Arc::clone(&self.shard);
         let Self { id, tail, appended_bytes, .. } = *self;
         let layout = self.layout.clone();
@@ -233,17 +270,17 @@ impl Candidate {
             start..indexed.unwrap_or(start + estimate)
         };
         let bytes = reads.local.blocking.run(measure).await.map_err(|error| corrupt(&self.name, &error))?;
-        let backlog = self.backlog(bytes.end - bytes.start, oldest);
+        let backlog = self.backlog(bytes.end - bytes.start, oldest, cutoff);
         let is_due = self.policy.is_due(backlog) && !self.is_postponed(bytes.end);
         Ok(is_due.then_some(DuePass { end, whole_entries_end, end_bytes: bytes.end, backlog }))
     }
 
     /// Where a pass would end, and the end of its whole log entries. The newest batch is never compacted, so that every reader reaches
     /// the tail with a record.
-    async fn pass_ends(&self, reads: &Arc<Reads>) -> Result<(Offset, Offset)> {
+    async fn pass_ends(&self, reads: &Arc<Reads>, cutoff: HybridTime) -> Result<(Offset, Offset)> {
         let dirty = self.dirty_start()..self.offsets.end;
         let shard = (&self.shard).into();
-        let mut end = reads.first_after(&shard, &self.name, &self.layout, dirty.clone(), self.cutoff).await?;
+        let mut end = reads.first_after(&shard, &self.name, &self.layout, dirty.clone(), cutoff).await?;
         let mut whole_entries_end = end;
         if let Some(last) = end.previous()
             && end == dirty.end

@@ -14,7 +14,8 @@ use duramen_types::batch::{Codec, RecordRef};
 use duramen_types::compaction::{CompactionOp, ImageSummary, KeyPlacement, Mark, Setback};
 use duramen_types::{AppendItem, BatchHeader, ControlOp, HybridTime, Offset, StreamId};
 
-use super::candidate::{Candidate, DuePass, OldestDirty};
+use super::StreamMemory;
+use super::candidate::{Candidate, DuePass};
 use super::image_builder::ImageBuilder;
 use super::input::{Input, StepError, Visitor, in_background};
 use super::key_map::{KeyMap, MAX_KEYS, Removed};
@@ -113,12 +114,7 @@ impl Passes {
         Self { directory, reads, shard, appends, rate: RateLimit::new(rate) }
     }
 
-    pub(super) async fn run_if_due(
-        &mut self,
-        stream: &Candidate,
-        oldest: &mut OldestDirty,
-        small_images: &mut SmallImages,
-    ) -> Result<()> {
+    pub(super) async fn run_if_due(&mut self, stream: &Candidate, memory: &mut StreamMemory) -> Result<()> {
         if stream.has_pending_image {
             // An interrupted pass has left it.
             return self.abandon(stream, stream.setback.clone()).await;
@@ -127,8 +123,9 @@ impl Passes {
             // Tombstones age again from this entry on.
             return self.directory.catalog.control_shard(&self.shard, op, "leader epoch").await.map(drop);
         }
-        match stream.due_pass(&self.reads, oldest).await? {
-            Some(due) => Box::pin(self.run(stream, due, small_images)).await,
+        let cutoff = stream.cutoff(&self.reads, &mut memory.oldest_unread).await?;
+        match stream.due_pass(&self.reads, &mut memory.oldest_dirty, cutoff).await? {
+            Some(due) => Box::pin(self.run(stream, due, &mut memory.small_images)).await,
             None if stream.is_stalled() => self.abandon(stream, None).await,
             None => Ok(()),
         }
