@@ -446,14 +446,19 @@ groups:
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#transaction-stuck
 
       - alert: DuramenMirrorBehind
-        expr: min by (cluster, tenant, mirror) (duramen_mirror_sync_point_age_seconds) > 300
+        expr: >-
+          min by (cluster, tenant, mirror) (duramen_mirror_sync_point_age_seconds) > 300
+          or
+          min by (cluster, tenant, mirror) (
+            duramen_mirror_recovery_point_age_seconds - ignoring (tenant, mirror) group_left duramen_archive_segment_age_seconds
+          ) > 300
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: >-
             The mirror {{ $labels.mirror }} of tenant {{ $labels.tenant }}{{ with $labels.cluster }} in cluster {{ . }}{{ end }}
-            has had no sync point for over five minutes
+            has got no sync point into the archive for over five minutes
           runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-behind
 
       - alert: DuramenMirrorLostRecords

@@ -197,6 +197,7 @@ SCENARIOS = [
         "an isolated node has an old view of a mirror",
         {
             'duramen_mirror_sync_point_age_seconds{tenant="acme",mirror="prod"}': "900 7 8",
+            'duramen_mirror_recovery_point_age_seconds{tenant="acme",mirror="prod"}': "905 12 13",
             'duramen_mirror_skipped{tenant="acme",mirror="prod"}': "0 1 1",
             'duramen_mirror_pending_changes{tenant="acme",mirror="prod",kind="trim"}': "0 2 2",
             'duramen_mirror_pending_changes{tenant="acme",mirror="prod",kind="loss"}': "0 1 1",
@@ -204,7 +205,7 @@ SCENARIOS = [
         },
         {
             f"log/Mirror {title}": [{'tenant="acme",mirror="prod"': value}]
-            for title, value in {"sync point age": 7, "skips": 1, "changes": 3, "losses": 50}.items()
+            for title, value in {"sync point age": 7, "recovery point age": 12, "skips": 1, "changes": 3, "losses": 50}.items()
         },
     ),
     Scenario(

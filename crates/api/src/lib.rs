@@ -22,6 +22,8 @@ pub use compaction::PartitionCompaction;
 pub use encoder::{Encoder, NO_TIMESTAMP};
 pub use erasure::{ClusterErasure, NodeErasure, OldFile};
 pub use error::{Code, Error, More, Result, invalid_batch};
+#[doc(hidden)]
+pub use mirrors::{MirrorArchive, MirrorRecovery};
 pub use mirrors::{MirrorList, TopicFilter};
 pub use requests::{
     AppendPayload, AppendRequest, Appended, CursorInfo, ReadBatch, ReadFrom, ReadRequest, RestorePointInfo,

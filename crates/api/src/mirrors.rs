@@ -15,6 +15,25 @@ pub struct MirrorList {
     pub history_start: HybridTime,
 }
 
+/// What the archive has of one mirror.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MirrorRecovery {
+    /// The last sync point that a restore from the archive would have.
+    pub point: Option<HybridTime>,
+    /// When that was stored, or else since when this node knows of none.
+    pub since: HybridTime,
+}
+
+/// What the archive has of a tenant's mirrors.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct MirrorArchive {
+    pub recovery_points: BTreeMap<MirrorName, HybridTime>,
+    /// Why the archive doesn't advance.
+    pub error: Option<crate::Error>,
+}
+
 #[derive(Debug, Clone)]
 pub enum TopicFilter {
     Named(StreamName),

@@ -96,7 +96,7 @@ pub use groups::{
     ResetOptions, ResetTarget,
 };
 pub use history::{StreamEvent, StreamEvents};
-pub use mirrors::MirrorList;
+pub use mirrors::{MirrorArchive, MirrorList};
 pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, TenantInfo};
 pub use past::Past;
 pub use reader::{ReadBatch, ReadFrom, ReadOptions, ReadRecord, Reader};

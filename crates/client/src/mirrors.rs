@@ -21,7 +21,47 @@ pub struct MirrorList {
     pub history_start: HybridTime,
 }
 
+/// What the archive has of a tenant's mirrors.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum MirrorArchive {
+    /// The node has no archive.
+    Absent,
+    /// The node is of release 0.4.0, and can't tell.
+    Unknown,
+    #[non_exhaustive]
+    Present {
+        /// Each mirror's last sync point that a restore from the archive would have, if there is one.
+        recovery_points: BTreeMap<MirrorName, HybridTime>,
+        /// Why the archive doesn't advance.
+        error: Option<String>,
+    },
+}
+
 impl Client {
+    /// Tells which sync points are in the archive. With `flush`, the node first spends up to five seconds on archiving any others.
+    pub async fn describe_mirror_archive(&self, flush: bool) -> Result<MirrorArchive, Error> {
+        const CALL: &str = "describing the archive of mirrors";
+        let request = v1::DescribeMirrorArchiveRequest { tenant: self.tenant().to_string(), flush };
+        let found = self.call(CALL, Effect::None, request, |mut log, request| async move {
+            match log.describe_mirror_archive(request).await {
+                Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
+                response => response.map(|response| response.map(Some)),
+            }
+        });
+        let Some(found) = found.await? else { return Ok(MirrorArchive::Unknown) };
+        if !found.has_archive {
+            return Ok(MirrorArchive::Absent);
+        }
+        let mut recovery_points = BTreeMap::new();
+        for point in found.recovery_points {
+            let name = MirrorName::parse(&point.mirror)
+                .map_err(|error| Error::protocol(CALL, Effect::None, error.to_string()))?;
+            recovery_points.insert(name, HybridTime::from_micros(point.time));
+        }
+        Ok(MirrorArchive::Present { recovery_points, error: found.error.map(|error| error.message) })
+    }
+
     /// Describes the tenant's mirrors of Kafka clusters, now or at a point in time.
     pub async fn describe_mirrors(&self, as_of: Option<HybridTime>) -> Result<MirrorList, Error> {
         const CALL: &str = "describing mirrors";

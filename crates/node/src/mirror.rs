@@ -1,6 +1,7 @@
 //! The node's part of mirrors (ADR 53). It stores what the mirror's process has decided, and never contacts Kafka.
 
 mod append;
+mod archive;
 mod describe;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use duramen_types::{ControlOp, HybridTime, ShardId, StreamName, TenantName};
 use futures::future::try_join_all;
 
 pub(crate) use self::append::append;
+pub(crate) use self::archive::describe_archive;
 pub(crate) use self::describe::{describe_mirrors, describe_topics};
 
 /// The components that the requests of mirrors use.

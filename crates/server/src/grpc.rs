@@ -43,7 +43,7 @@ const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const WHOLE_SERVER: &str = "";
 
 /// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
-const CALLS: [&str; 48] = [
+const CALLS: [&str; 49] = [
     "duramen.v1.Log/AbortTransaction",
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
@@ -64,6 +64,7 @@ const CALLS: [&str; 48] = [
     "duramen.v1.Log/DeleteStream",
     "duramen.v1.Log/DescribeCompaction",
     "duramen.v1.Log/DescribeGroup",
+    "duramen.v1.Log/DescribeMirrorArchive",
     "duramen.v1.Log/DescribeMirrors",
     "duramen.v1.Log/DescribeStream",
     "duramen.v1.Log/DescribeTopic",

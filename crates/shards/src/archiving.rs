@@ -33,6 +33,7 @@ mod retention;
 mod retention_horizon;
 mod schedule;
 mod status;
+mod sync_points;
 mod test_access;
 mod uploads;
 mod watermarks;
@@ -52,7 +53,8 @@ use duramen_replication::time::HybridClock;
 use duramen_state::ShardState;
 use duramen_telemetry::Metrics;
 use duramen_tiering::ShardArchiver;
-use duramen_types::{ArchiveId, BranchName, ClusterId, HybridTime, Index, NodeId, ShardId};
+use duramen_types::mirror::MirrorName;
+use duramen_types::{ArchiveId, BranchName, ClusterId, HybridTime, Index, NodeId, ShardId, TenantName};
 use duramen_wal::{Disk, Wal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -202,6 +204,7 @@ pub struct ArchiveTask {
     probe: Probe,
     backups: backups::BackupCache,
     lookups: backup_health::Lookups,
+    sync_points: Mutex<sync_points::SyncPoints<(TenantName, MirrorName)>>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -274,6 +277,7 @@ impl ArchiveTask {
             probe: Probe::new(context.clone()),
             backups: backups::BackupCache::default(),
             lookups: backup_health::Lookups::default(),
+            sync_points: Mutex::default(),
             task: Mutex::default(),
             context,
             uploads,

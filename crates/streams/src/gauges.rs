@@ -68,7 +68,9 @@ impl Gauges {
             metrics.archive_lag(status.lag_entries, status.lag_bytes, status.lag_seconds);
         }
         let now = self.local.clock.cluster_time();
-        metrics.kafka().sample_mirrors(self.local.shards.meta().local_state().mirrors().statuses(), now);
+        let recoveries = self.local.archive.as_ref().map(ArchiveTask::mirror_recovery).unwrap_or_default();
+        let meta = self.local.shards.meta();
+        metrics.kafka().sample_archived_mirrors(meta.local_state().mirrors().statuses(), &recoveries, now);
         let observed = metrics.observed();
         observed.process();
         let mut restores = 0;

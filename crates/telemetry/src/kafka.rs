@@ -68,7 +68,7 @@ impl KafkaMetrics {
             early_evictions: registry.counter(names::KAFKA_EARLY_EVICTIONS, &[]),
             groups: Mutex::default(),
             transactions: Mutex::default(),
-            mirrors: Mutex::new(mirrors::render(&BTreeMap::new(), HybridTime::ZERO)),
+            mirrors: Mutex::new(mirrors::render(&BTreeMap::new(), &BTreeMap::new(), HybridTime::ZERO)),
             registry,
         }
     }
@@ -116,7 +116,17 @@ impl KafkaMetrics {
     }
 
     pub fn sample_mirrors(&self, statuses: &mirrors::Statuses, now: HybridTime) {
-        *self.mirrors.lock() = mirrors::render(statuses, now);
+        self.sample_archived_mirrors(statuses, &BTreeMap::new(), now);
+    }
+
+    #[doc(hidden)]
+    pub fn sample_archived_mirrors(
+        &self,
+        statuses: &mirrors::Statuses,
+        recoveries: &mirrors::Recoveries,
+        now: HybridTime,
+    ) {
+        *self.mirrors.lock() = mirrors::render(statuses, recoveries, now);
     }
 
     fn write_transactions(&self, text: &mut String) {

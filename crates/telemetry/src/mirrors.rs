@@ -1,5 +1,6 @@
 //! Metrics of mirrors. Nodes report them, so that a dead mirror process raises an alert too.
 
+use duramen_api::MirrorRecovery;
 use duramen_types::mirror::{ChangeKind, MirrorName, MirrorStatus};
 use duramen_types::{Choice as _, HybridTime, TenantName};
 
@@ -7,7 +8,9 @@ use super::{exposition, names};
 
 pub(super) type Statuses = std::collections::BTreeMap<(TenantName, MirrorName), MirrorStatus>;
 
-pub(super) fn render(statuses: &Statuses, now: HybridTime) -> String {
+pub(super) type Recoveries = std::collections::BTreeMap<(TenantName, MirrorName), MirrorRecovery>;
+
+pub(super) fn render(statuses: &Statuses, recoveries: &Recoveries, now: HybridTime) -> String {
     let active = statuses.iter().filter(|(_, status)| !status.has_ended);
     let active =
         Vec::from_iter(active.map(|((tenant, name), status)| ([tenant.as_str(), name.as_str()], status)));
@@ -20,6 +23,14 @@ pub(super) fn render(statuses: &Statuses, now: HybridTime) -> String {
         names::MIRROR_SYNC_AGE,
         series(&|status| status.sync_age(now).as_secs_f64()),
     );
+    let mut recovery_ages = Vec::new();
+    for (id @ (tenant, name), recovery) in recoveries {
+        if statuses.get(id).is_some_and(|status| !status.has_ended) {
+            let age = now.since(recovery.point.unwrap_or(recovery.since));
+            recovery_ages.push((vec![tenant.as_str(), name.as_str()], age.as_secs_f64()));
+        }
+    }
+    exposition::write(&mut text, names::MIRROR_RECOVERY_AGE, recovery_ages);
     exposition::write(&mut text, names::MIRROR_SKIPPED, series(&|status| status.skipped.len() as f64));
     exposition::write(&mut text, names::MIRROR_LOST, series(&|status| status.lost_offsets() as f64));
     let mut pending = Vec::new();

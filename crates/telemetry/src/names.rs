@@ -192,6 +192,8 @@ metrics! {
          retry of such a producer may be appended twice. Every node reports the cluster's total, which survives restarts.";
     MIRROR_SYNC_AGE = "duramen_mirror_sync_point_age_seconds", MetricType::Gauge, "seconds", [("tenant", "the tenant's name"), MIRROR],
         "Age of a mirror's sync point, or the time for which it has had none. Every node reports the mirrors that are not promoted.";
+    MIRROR_RECOVERY_AGE = "duramen_mirror_recovery_point_age_seconds", MetricType::Gauge, "seconds", [("tenant", "the tenant's name"), MIRROR],
+        "Age of a mirror's last sync point that is in the archive, or the time for which this node has known of none. It needs an archive.";
     MIRROR_PENDING = "duramen_mirror_pending_changes", MetricType::Gauge, "",
         [("tenant", "the tenant's name"), MIRROR, ("kind", "the kind of change, such as `deleted`, `trim` or `loss`")],
         "Changes on the source that wait for `duramenctl mirror accept`.";

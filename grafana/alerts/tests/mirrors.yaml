@@ -13,7 +13,24 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, tenant: acme, mirror: prod }
             exp_annotations:
-              summary: "The mirror prod of tenant acme has had no sync point for over five minutes"
+              summary: "The mirror prod of tenant acme has got no sync point into the archive for over five minutes"
+              runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-behind
+  - name: DuramenMirrorBehind fires if only the archive is behind, beyond its segment age
+    interval: 1m
+    input_series:
+      - { series: 'duramen_mirror_sync_point_age_seconds{instance="n1", tenant="acme", mirror="prod"}', values: 15x9 }
+      - { series: 'duramen_mirror_recovery_point_age_seconds{instance="n1", tenant="acme", mirror="prod"}', values: 800x4 1000x4 }
+      - { series: 'duramen_archive_segment_age_seconds{instance="n1"}', values: 600x9 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DuramenMirrorBehind
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: DuramenMirrorBehind
+        exp_alerts:
+          - exp_labels: { severity: critical, tenant: acme, mirror: prod }
+            exp_annotations:
+              summary: "The mirror prod of tenant acme has got no sync point into the archive for over five minutes"
               runbook_url: file:///usr/share/doc/duramen/docs/operations/RUNBOOK.md#mirror-behind
   - name: DuramenMirrorBehind is silent
     interval: 1m

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duramen_api::{MirrorList, Result, StreamRef, TopicFilter};
+use duramen_api::{MirrorArchive, MirrorList, Result, StreamRef, TopicFilter};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::mirror::{CopiedBatches, MirrorName, MirrorOp, StatusStep, Step, TopicCopy, TopicStep};
 use duramen_types::{HybridTime, StreamName, TenantName};
@@ -21,6 +21,19 @@ impl Guard {
         Box::pin(async move {
             self.check_mirror_read(&tenant, as_of)?;
             mirror::describe_mirrors(self.node().0.mirroring(), &tenant, as_of).await
+        })
+    }
+
+    /// Returns `None` if the node has no archive.
+    #[doc(hidden)]
+    pub fn describe_mirror_archive(
+        &self,
+        tenant: TenantName,
+        flush: bool,
+    ) -> BoxFuture<'_, Result<Option<MirrorArchive>>> {
+        Box::pin(async move {
+            self.check_mirror_read(&tenant, None)?;
+            mirror::describe_archive(self.node().0.mirroring(), &tenant, flush).await
         })
     }
 

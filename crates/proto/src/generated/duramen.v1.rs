@@ -1869,6 +1869,39 @@ pub struct DescribeMirrorsResponse {
     #[prost(uint64, tag = "3")]
     pub history_start: u64,
 }
+/// A request for the recovery points of a tenant's mirrors.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeMirrorArchiveRequest {
+    /// The tenant's name. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// If a sync point is not in the archive yet, first run an archive cycle, and wait for it for up to five seconds.
+    #[prost(bool, tag = "2")]
+    pub flush: bool,
+}
+/// What the archive has of a tenant's mirrors.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeMirrorArchiveResponse {
+    /// Whether the node has an archive. If it doesn't, the other fields are empty.
+    #[prost(bool, tag = "1")]
+    pub has_archive: bool,
+    /// The mirrors that have a recovery point.
+    #[prost(message, repeated, tag = "2")]
+    pub recovery_points: ::prost::alloc::vec::Vec<MirrorRecoveryPoint>,
+    /// Why the archive doesn't advance, if it has an error.
+    #[prost(message, optional, tag = "3")]
+    pub error: ::core::option::Option<Error>,
+}
+/// The last sync point of a mirror that a restore from the archive would have.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorRecoveryPoint {
+    /// The mirror's name.
+    #[prost(string, tag = "1")]
+    pub mirror: ::prost::alloc::string::String,
+    /// The sync point, as a hybrid time.
+    #[prost(uint64, tag = "2")]
+    pub time: u64,
+}
 /// A request for the topics of a mirror, or for one topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeTopicCopiesRequest {
@@ -3356,6 +3389,31 @@ pub mod log_client {
                 .insert(GrpcMethod::new("duramen.v1.Log", "AppendMirrored"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells which sync point of each mirror is in the archive. It needs release 0.5.0.
+        pub async fn describe_mirror_archive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeMirrorArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeMirrorArchiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.Log/DescribeMirrorArchive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.Log", "DescribeMirrorArchive"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3804,6 +3862,16 @@ pub mod log_server {
             request: tonic::Request<super::AppendMirroredRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AppendMirroredResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Tells which sync point of each mirror is in the archive. It needs release 0.5.0.
+        async fn describe_mirror_archive(
+            &self,
+            request: tonic::Request<super::DescribeMirrorArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeMirrorArchiveResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -5826,6 +5894,51 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AppendMirroredSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.Log/DescribeMirrorArchive" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeMirrorArchiveSvc<T: Log>(pub Arc<T>);
+                    impl<
+                        T: Log,
+                    > tonic::server::UnaryService<super::DescribeMirrorArchiveRequest>
+                    for DescribeMirrorArchiveSvc<T> {
+                        type Response = super::DescribeMirrorArchiveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeMirrorArchiveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::describe_mirror_archive(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeMirrorArchiveSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -60,6 +60,8 @@ pub struct View {
     pub state: RwLock<ShardState>,
     pub index: HotIndex,
     progress: watch::Sender<Progress>,
+    /// The end of the user entries, and a time that none of them exceeds. It is exact once this process has applied one.
+    last_user_entry: Mutex<(Index, HybridTime)>,
     followers: Mutex<HashMap<StreamId, Arc<Notify>>>,
     restores: Notify,
     history: Mutex<Option<HistoryId>>,
@@ -75,6 +77,7 @@ impl View {
             state: RwLock::new(state),
             index,
             progress: watch::Sender::new(progress),
+            last_user_entry: Mutex::new((progress.user_end, progress.time)),
             followers: Mutex::new(HashMap::new()),
             restores: Notify::new(),
             history: Mutex::default(),
@@ -85,6 +88,13 @@ impl View {
 
     pub fn progress(&self) -> Progress {
         *self.progress.borrow()
+    }
+
+    /// A time that no user entry of `state` exceeds, which must be this view's state. Unlike the state's time, it ignores later ticks.
+    #[doc(hidden)]
+    pub fn user_time(&self, state: &ShardState) -> HybridTime {
+        let (end, time) = *self.last_user_entry.lock();
+        if end == state.user_end() { time } else { state.time() }
     }
 
     /// The feature level of the applied state.
@@ -189,6 +199,9 @@ impl View {
             applied
         };
         let user = entry.body().is_user();
+        if user {
+            *self.last_user_entry.lock() = (id.index.next(), applied.time);
+        }
         self.progress.send_modify(|progress| {
             debug_assert_eq!(id.index, progress.end, "entries are applied without gaps");
             debug_assert!(

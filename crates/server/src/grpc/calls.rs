@@ -8,7 +8,9 @@ use duramen_types::{CursorName, HybridTime, Offset, RestorePointName, StreamName
 use tracing::Span;
 
 pub(super) use super::groups::{delete_group, describe_group, list_groups, reset_group};
-pub(super) use super::mirrors::{append_mirrored, change_mirror, describe_mirrors, describe_topic_copies};
+pub(super) use super::mirrors::{
+    append_mirrored, change_mirror, describe_mirror_archive, describe_mirrors, describe_topic_copies,
+};
 pub(super) use super::restores::{
     cancel_stream_restore, get_stream_history, get_stream_restore, get_topic_history, list_deleted_streams,
     list_stream_restores, restore_stream, restore_tenant, restore_topic,

@@ -26,6 +26,23 @@ pub(super) async fn describe_mirrors(
     })
 }
 
+pub(super) async fn describe_mirror_archive(
+    guard: Guard,
+    message: v1::DescribeMirrorArchiveRequest,
+) -> Result<v1::DescribeMirrorArchiveResponse> {
+    let Some(archive) = guard.describe_mirror_archive(tenant(&message.tenant)?, message.flush).await? else {
+        return Ok(v1::DescribeMirrorArchiveResponse::default());
+    };
+    let points = archive.recovery_points.into_iter();
+    let points =
+        points.map(|(name, time)| v1::MirrorRecoveryPoint { mirror: name.into(), time: time.as_micros() });
+    Ok(v1::DescribeMirrorArchiveResponse {
+        has_archive: true,
+        recovery_points: points.collect(),
+        error: archive.error.map(|error| wire_error(&guard.disclose(error))),
+    })
+}
+
 pub(super) async fn describe_topic_copies(
     guard: Guard,
     message: v1::DescribeTopicCopiesRequest,

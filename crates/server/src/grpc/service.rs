@@ -271,6 +271,7 @@ calls! {
     ListTransactions: list_transactions(v1::ListTransactionsRequest) -> v1::ListTransactionsResponse, ReadOnly;
     AbortTransaction: abort_transaction(v1::AbortTransactionRequest) -> v1::TransactionInfo, Mutation;
     DescribeMirrors: describe_mirrors(v1::DescribeMirrorsRequest) -> v1::DescribeMirrorsResponse, ReadOnly;
+    DescribeMirrorArchive: describe_mirror_archive(v1::DescribeMirrorArchiveRequest) -> v1::DescribeMirrorArchiveResponse, ReadOnly;
     DescribeTopicCopies: describe_topic_copies(v1::DescribeTopicCopiesRequest) -> v1::DescribeTopicCopiesResponse, ReadOnly;
     ChangeMirror: change_mirror(v1::ChangeMirrorRequest) -> v1::ChangeMirrorResponse, Mutation;
     AppendMirrored: append_mirrored(v1::AppendMirroredRequest) -> v1::AppendMirroredResponse, Mutation;

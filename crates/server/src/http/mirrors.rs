@@ -30,6 +30,8 @@ struct MirrorJson {
     state: &'static str,
     /// Everything that Kafka had committed at this time is copied, except for reported losses and skipped topics.
     sync_point: Option<u64>,
+    /// The last sync point that is in the archive. It is null for a past time, and without an archive.
+    recovery_point: Option<u64>,
     /// What the next sync point is waiting for.
     waiting_for: Option<String>,
     topics: Vec<String>,
@@ -68,6 +70,11 @@ pub(super) async fn list_mirrors(
     let tenant = TenantName::parse(&tenant)?;
     let as_of = when.time(&edge)?;
     let list = guard.describe_mirrors(tenant.clone(), as_of).await?;
+    let archive = match as_of {
+        Some(_) => None,
+        None => guard.describe_mirror_archive(tenant.clone(), false).await?,
+    };
+    let recovery_points = archive.unwrap_or_default().recovery_points;
     let mut mirrors = Vec::new();
     for (name, status) in list.mirrors {
         let topics =
@@ -79,6 +86,7 @@ pub(super) async fn list_mirrors(
             detail: change.detail.clone(),
         });
         mirrors.push(MirrorJson {
+            recovery_point: recovery_points.get(&name).map(|point| point.as_micros()),
             name: name.into(),
             state: status.state(list.time, list.history_start),
             sync_point: status.sync_point.map(HybridTime::as_micros),

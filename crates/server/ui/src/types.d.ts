@@ -114,6 +114,7 @@ export interface Mirror {
   name: string;
   state: string;
   sync_point: number | null;
+  recovery_point: number | null;
   waiting_for: string | null;
   topics: string[];
   pending: { topic: string; kind: string; since: number; detail: string }[];

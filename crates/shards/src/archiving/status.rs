@@ -1,12 +1,15 @@
 //! The archive's status and metrics.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use duramen_api::MirrorRecovery;
 use duramen_api::status::{ArchiveStatus, ArchivedShard};
 use duramen_replication::shard::Shard;
 use duramen_telemetry::{ArchiveUse, Observed};
 use duramen_tiering::ShardArchiver;
-use duramen_types::HybridTime;
+use duramen_types::mirror::MirrorName;
+use duramen_types::{HybridTime, TenantName};
 
 use super::{ArchiveTask, archived};
 
@@ -85,6 +88,23 @@ impl ArchiveTask {
     /// Merges the closed timestamps that another node reports.
     pub fn hear_closed(&self, closed: &[HybridTime]) {
         self.closing.merge(closed);
+    }
+
+    /// What the archive has of each mirror. A sync point that no call has seen is skipped, so call this regularly.
+    #[doc(hidden)]
+    pub fn mirror_recovery(&self) -> BTreeMap<(TenantName, MirrorName), MirrorRecovery> {
+        let closed = self.closing.through();
+        let meta = self.context.shards.meta();
+        // Locked first, so that the samples are in order.
+        let mut sync_points = self.sync_points.lock();
+        let state = meta.local_state();
+        sync_points.sample(state.mirrors().statuses(), meta.view.user_time(&state), closed)
+    }
+
+    /// All current errors of this node's archiving in one line.
+    #[doc(hidden)]
+    pub fn error_summary(&self) -> Option<String> {
+        self.context.errors.summary()
     }
 
     /// A time that no user entry of this node's replicas exceeds.

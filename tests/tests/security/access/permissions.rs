@@ -25,7 +25,7 @@ fn allowed(call: &str) -> Result<&'static str> {
         // This needs both `append` and `admin`.
         "appendmirrored" => "",
         "changemirror" => "admin",
-        "listmirrors" | "describemirrors" | "describetopiccopies" => "read admin",
+        "listmirrors" | "describemirrors" | "describemirrorarchive" | "describetopiccopies" => "read admin",
         "getactivity" | "listgroups" | "describegroup" | "listtransactions" => "read admin",
         "cancelstreamrestore" | "resetgroup" | "deletegroup" | "aborttransaction" => "admin",
         "getstreamrestore" | "liststreamrestores" | "listdeletedstreams" => "read admin",

@@ -60,7 +60,7 @@ export function mirrorWarning(mirrors) {
  */
 export function describeMirrors(route, mirrors) {
   return mirrors.map((mirror) => {
-    const { name, tenant, sync_point } = mirror;
+    const { name, tenant, sync_point, recovery_point } = mirror;
     const problems = problemsOf(mirror);
     return h(
       "div",
@@ -68,6 +68,7 @@ export function describeMirrors(route, mirrors) {
       problems.length ? badge("warning", "Needs attention") : badge("ok", "In sync"),
       `${name} ${problems.join(", and ") || "is running"}.`,
       sync_point !== null && [" Last sync point: ", age(sync_point), "."],
+      sync_point !== null && (recovery_point === null ? " None is archived yet." : [" Recovery point: ", age(recovery_point), "."]),
       h("p", {}, link(route.to("streams", { tenant, at: null }), `Show the mirrors of tenant ${tenant}`)),
     );
   });
