@@ -5,12 +5,13 @@ mod restore;
 mod status;
 
 use std::path::Path;
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_client::{Client, when};
 use duramen_mirror::{Config, Error, Event, Mirror};
 use duramen_types::mirror::MirrorName;
-use duramen_types::{Clock as _, SystemClock, counted};
+use duramen_types::{Clock as _, StreamName, SystemClock, counted};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -24,6 +25,8 @@ type Result<T = ()> = std::result::Result<T, CommandError>;
 
 /// `--json` lists all of them.
 const MAX_LISTED_DIFFERENCES: usize = 50;
+/// How long a dry run waits for a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl From<Error> for CommandError {
     fn from(error: Error) -> Self {
@@ -70,6 +73,7 @@ fn print_warnings(warnings: &[String]) -> Result {
 async fn list_selection(config: &Config, to: &Connection) -> Result {
     config.name()?;
     let selection = duramen_mirror::select(config).await?;
+    check_token(config, to).await?;
     if to.as_json {
         return output::json(&json!(selection));
     }
@@ -80,9 +84,29 @@ async fn list_selection(config: &Config, to: &Connection) -> Result {
     for (what, reason) in &selection.skipped {
         output::line(&output::visible(&format!("Skipped {what}: {reason}")))?;
     }
+    if !selection.internal_topics.is_empty() {
+        let names = Vec::from_iter(selection.internal_topics.iter().map(StreamName::as_str));
+        output::line(&format!(
+            "Left out as internal topics: {}. To copy one, add its name to `topics`.",
+            names.join(", ")
+        ))?;
+    }
     output::line(
         "This was a dry run. Kafka hides the topics and groups for which the permission Describe is missing.",
     )
+}
+
+/// Only warns if no node responds, because a file may be tried before the node exists.
+async fn check_token(config: &Config, to: &Connection) -> Result {
+    let check =
+        async { Ok::<_, CommandError>(duramen_mirror::check_token(&connect(to).await?, config).await?) };
+    match tokio::time::timeout(NODE_TIMEOUT, check).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) if error.is_access_denied() || error.is_permanent_rejection() => return Err(error),
+        _ => {}
+    }
+    eprintln!("warning: no node has responded, so the permissions in Duramen were not checked");
+    Ok(())
 }
 
 async fn copy(config: &Config, once: bool, to: &Connection) -> Result {
@@ -144,6 +168,7 @@ async fn check(config: &Config, is_full: bool, to: &Connection) -> Result {
         for name in &report.unsupported_settings {
             output::line(&format!("note: Duramen doesn't support the setting {}", output::escaped(name)))?;
         }
+        print_warnings(&report.warnings)?;
         output::line(&format!(
             "compared {}, {}, {} and {}: {}",
             counted(report.topics, "topic"),

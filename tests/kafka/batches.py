@@ -2,6 +2,7 @@
 
 import struct
 import time
+from collections.abc import Sequence
 
 from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 from kafka.record.memory_records import MemoryRecords
@@ -15,12 +16,14 @@ def numbered(prefix: str, count: int) -> list[str]:
     return [f"{prefix}-{number}" for number in range(count)]
 
 
-def batch(values: list[str], *, key: bytes | None = None, producer: int = -1, sequence: int = -1, timestamp: int | None = None) -> bytes:
+def batch(
+    values: Sequence[str | None], *, key: bytes | None = None, producer: int = -1, sequence: int = -1, timestamp: int | None = None
+) -> bytes:
     """The records' timestamps are one millisecond apart."""
     builder = DefaultRecordBatchBuilder(2, 0, False, producer, -1 if producer < 0 else 0, sequence, 1 << 30)
     first = timestamp or int(time.time() * 1000)
     for offset, value in enumerate(values):
-        builder.append(offset, first + offset, key, value.encode(), [])
+        builder.append(offset, first + offset, key, None if value is None else value.encode(), [])
     return bytes(builder.build())
 
 

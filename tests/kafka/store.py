@@ -28,6 +28,7 @@ class Store(ThreadingHTTPServer):
         self.fetched: list[str] = []
         # Every read fails.
         self.is_down = False
+        self.rejects_writes = False
         self.write_seconds = 0.0
         self.running = threading.Event()
         self.running.set()
@@ -84,7 +85,10 @@ class Handler(BaseHTTPRequestHandler):
         time.sleep(self.server.write_seconds)
         self.server.writable.wait()
         length = int(self.headers["Content-Length"])
-        if len(body := self.rfile.read(length)) == length:
+        body = self.rfile.read(length)
+        if self.server.rejects_writes:
+            self.reply(403)
+        elif len(body) == length:
             is_new = self.key not in self.server.objects and self.server.objects.setdefault(self.key, body) is body
             self.reply(200 if is_new else 412)
 

@@ -126,6 +126,52 @@ def test_signs_in_with(kafka, node, client, topic, group, tmp_path, method):
 
 
 @pytest.mark.slow
+def test_failed_token_request_and_later_sign_in_are_retried(kafka, node, client, topic, tmp_path):
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["a"]))
+    set_access(kafka, topic, ["READ", "DESCRIBE_CONFIGS"])
+    (tmp_path / "secret").write_text("secret")
+    responses = [(503, ""), (200, unsigned_token()), (200, "rejected"), (200, "rejected")]
+
+    class Unreliable(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            status, token = responses.pop(0) if responses else (200, unsigned_token())
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(json.dumps({"access_token": token}).encode())
+
+    with serving(Unreliable) as endpoint:
+        options = {"username": "backup", "password_file": tmp_path / "secret", "token_url": f"http://{endpoint}/token"}
+        secured(node, kafka, topic, sasl="oauthbearer", **options).once()
+    assert (client.values(topic), responses) == (["a"], [])
+
+
+@pytest.mark.slow
+def test_dry_run_of_a_restore_needs_every_permission_of_the_run(kafka, node, client, topic, group, tmp_path):
+    client.create(topic)
+    client.produce(topic, batch(["a"]))
+    client.commit(group, topic, 1)
+    (tmp_path / "secret").write_text("secret")
+    mirror = secured(node, kafka, topic, sasl="plain", username="backup", password_file=tmp_path / "secret")
+    set_access(kafka, topic, ["DESCRIBE"])
+    for complaint, resource, name, operation in [
+        ("the creation", "TOPIC", topic, "CREATE"),
+        ("records for", "TOPIC", topic, "WRITE"),
+        ("the settings", "TOPIC", topic, "ALTER_CONFIGS"),
+        (f"group .*{group}", "GROUP", group, "READ"),
+        (f"group .*{group}", "TOPIC", topic, "READ"),
+        ("duramen-restore-", "GROUP", f"duramen-restore-{topic}", "READ"),
+    ]:
+        with pytest.raises(CommandError, match=f"kafka_permission.*{complaint}|{complaint}.*kafka_permission"):
+            mirror.ctl("restore", topic, "--dry-run")
+        set_access(kafka, name, [operation], resource)
+    mirror.ctl("restore", topic, "--dry-run")
+    assert topic not in kafka.client.topics() and not {name for name in kafka.client.groups() if topic in name}
+    assert mirror.ctl("restore", topic)["records"] == 1
+
+
+@pytest.mark.slow
 def test_missing_permission_is_reported_and_is_no_deletion(kafka, node, topic, group, tmp_path):
     (tmp_path / "secret").write_text("secret")
     mirror = secured(node, kafka, topic, sasl="plain", username="backup", password_file=tmp_path / "secret")
@@ -134,9 +180,8 @@ def test_missing_permission_is_reported_and_is_no_deletion(kafka, node, topic, g
     for granted, complaint in ("DESCRIBE", "permission Describe"), ("DESCRIBE_CONFIGS", "the settings"), ("READ", "the fetch"):
         with pytest.raises(CommandError, match=complaint):
             mirror.once()
-        if granted != "READ":
-            with pytest.raises(CommandError, match=complaint):
-                mirror.ctl("run", "--dry-run")
+        with pytest.raises(CommandError, match=complaint):
+            mirror.ctl("run", "--dry-run")
         set_access(kafka, topic, [granted])
     for name in topic, f"duramen-restore-{topic}":
         set_access(kafka, name, ["DESCRIBE"], "GROUP")

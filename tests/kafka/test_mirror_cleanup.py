@@ -6,10 +6,10 @@ import time
 import pytest
 from batches import batch, numbered
 from brokers import read_all
-from compacted import wait_for_pass, write
+from compacted import wait_for_pass
 from librdkafka import deliver
 from processes import DEADLINE_SECONDS, wait_for, wait_until_equal
-from raw import LATEST
+from raw import EARLIEST, LATEST
 from test_compaction import now
 from test_mirror import COMPACTED, begin
 from test_mirror_coverage import fails, has_warning
@@ -64,11 +64,31 @@ def test_earlier_compaction_is_pending_while_copying_continues(kafka, client, mi
     assert client.settings(topic).items() >= change.items()
 
 
+def test_compaction_of_a_copy_stops_at_the_oldest_group(kafka, node, mirror, topic, group):
+    # Kafka doesn't compact its active segment, which stays open as long as the timestamps are equal.
+    kafka.client.create(topic, settings=COMPACTED)
+    timestamp = int(time.time() * 1000)
+    kafka.client.commit(group, topic, 0)
+    for offset in range(6):
+        kafka.client.produce(topic, batch([str(offset)], key=b"a", timestamp=timestamp))
+        mirror.once()
+    for unread in 2, 4:
+        kafka.client.commit(group, topic, unread)
+        mirror.once()
+        wait_for_pass(node, topic, end=unread)
+        assert list(read_all(node.kafka, topic)[0]) == [*range(unread - 1, 6)]
+
+
 @pytest.mark.parametrize("is_frozen", [True, False])
-def test_idle_copy_is_restored_with_its_unread_tombstone(kafka, node, mirror, topic, group, is_frozen):
-    kafka.client.create(topic, settings=COMPACTED | {"min.compaction.lag.ms": "15000", "delete.retention.ms": "10000"})
-    write(kafka.addresses, topic, [("a", "1"), ("a", None), ("b", "1")])
-    kafka.client.commit(group, topic, 1)
+def test_group_is_restored_with_a_tombstone_that_the_copy_has_compacted(kafka, node, mirror, topic, group, is_frozen):
+    kafka.client.create(topic, settings=COMPACTED | {"delete.retention.ms": "1000"})
+    mirror.once()
+    timestamp = int(time.time() * 1000)
+    for key, value in (b"c", "old"), (b"c", "new"), (b"a", "1"), (b"a", None), (b"b", "1"):
+        kafka.client.produce(topic, batch([value], key=key, timestamp=timestamp))
+        mirror.once()
+    wait_until_equal(lambda: values(node.kafka, topic), [b"new", b"1"])
+    kafka.client.commit(group, topic, 3)
     with mirror:
         mirror.sync()
         if is_frozen:
@@ -76,10 +96,21 @@ def test_idle_copy_is_restored_with_its_unread_tombstone(kafka, node, mirror, to
             wait_until_equal(mirror.pending, ["deleted"])
     if not is_frozen:
         kafka.client.delete(topic)
-    wait_until_equal(lambda: values(node.kafka, topic), [b"1"])
     assert has_warning(mirror.ctl("promote", topic, "--force", "--dry-run"), "may miss deletions")
     mirror.ctl("restore", topic, "--set=cleanup.policy=delete")
-    assert values(kafka.addresses, topic)[kafka.client.committed(group)[0][0] :] == [None, b"1"]
+    assert (values(kafka.addresses, topic), kafka.client.committed(group)) == ([b"new", None, b"1"], {0: (1, "")})
+
+
+@pytest.mark.parametrize(("start", "pending"), [(5, []), (9, ["trim"]), (10, ["trim"])])
+def test_trim_is_retention_by_size_only_if_it_keeps_enough(kafka, client, mirror, topic, start, pending):
+    kafka.client.create(topic, settings={"retention.bytes": "5000"})
+    for _ in range(10):
+        kafka.client.produce(topic, batch(["x" * 1000]))
+        mirror.once()
+    kafka.client.trim(topic, start)
+    with mirror:
+        mirror.sync()
+    assert (mirror.pending(), client.offset(topic, EARLIEST)) == (pending, 0 if pending else start)
 
 
 def test_size_limit_covers_the_restored_records(kafka, mirror, topic):

@@ -1,11 +1,12 @@
 """Restores and promotions of copies that are incomplete, or that differ from Kafka."""
 
+import subprocess
 import time
 from contextlib import ExitStack
 
 import pytest
 from batches import batch, numbered
-from brokers import ApacheKafka
+from brokers import ApacheKafka, read_all
 from java_clients import JavaProgram
 from librdkafka import GroupConsumer, deliver
 from mirrored import Mirror
@@ -68,7 +69,19 @@ def test_cut_off_reports_what_it_omits(client, mirror, topic):
     for timestamp in 1000, 9000, 2000, 3000:
         client.produce(topic, batch(["x"], timestamp=timestamp))
     fails("no record is restored", mirror.ctl, "restore", topic, "--before-timestamp=5")
-    assert has_warning(mirror.ctl("restore", topic, "--before-timestamp=5000"), "omitted 2 records")
+    assert has_warning(mirror.ctl("restore", topic, "--before-timestamp=5000", "--dry-run"), "omits 2 records")
+    assert mirror.ctl("restore", topic, "--before-timestamp=5000")["records"] == 1
+
+
+def test_truncation_counts_the_later_records_and_names_their_time(kafka, mirror, topic, copied):
+    good = now()
+    kafka.client.produce(topic, batch(numbered("later", 7)))
+    mirror.once()
+    assert not has_warning(mirror.ctl("restore", topic, "--truncate", "--dry-run"), "discards")
+    [warning] = [found for found in mirror.ctl("restore", topic, "--truncate", "--yes", "--as-of", good)["warnings"] if "discards" in found]
+    assert "7 later records" in warning
+    time = warning.split("`")[1].split()[1]
+    assert mirror.ctl("restore", topic, "--as-of", time, "--as", f"all-{topic}", "--no-groups")["records"] == len(copied) + 7
 
 
 def test_sync_point_does_not_cover_a_later_copy_or_partition(kafka, client, mirror, topic, group, copied):
@@ -374,3 +387,30 @@ def test_later_purge_does_not_hide_restored_duplicates(kafka, mirror, topic, cop
     kafka.client.trim(topic, 20)
     fails("pending", mirror.once)
     fails("records twice", mirror.ctl, "restore", topic)
+
+
+def test_application_topics_with_internal_prefixes_are_copied_or_named(kafka, client, mirror, topic):
+    ksql, other = f"_confluent-ksql-{topic}", f"__{topic}"
+    for name in topic, ksql, other:
+        kafka.client.create(name)
+        kafka.client.produce(name, batch(["a"]))
+    mirror.configure(topics=[f"*{topic}"])
+    selection = mirror.ctl("run", "--dry-run")
+    assert (selection["topics"], selection["internal_topics"]) == ({topic: 1}, [other, ksql])
+    mirror.configure(topics=[f"_confluent-ksql-{topic[:-1]}*"])
+    mirror.once()
+    assert client.values(ksql) == ["a"]
+
+
+@pytest.mark.parametrize("codec", ["none", "zstd"])
+def test_header_name_that_is_not_utf_8_is_copied_as_java_reads_it(kafka, node, mirror, topic, codec):
+    kafka.client.create(topic)
+    kcat = ["kcat", "-b", kafka.addresses, "-P", "-t", topic, "-z", codec, "-H", b"gr\xf6\xdfe=1"]
+    subprocess.run(kcat, input=b"odd" * 100 + b"\n", check=True, timeout=DEADLINE_SECONDS)
+    # The next run compares the last copied batch with Kafka's.
+    mirror.once()
+    kafka.client.produce(topic, batch(["later"]))
+    mirror.once()
+    found = [(value, headers) for _, value, headers, _ in read_all(node.kafka, topic)[0].values()]
+    assert found == [(b"odd" * 100, [("gr\ufffd\ufffde", b"1")]), (b"later", None)]
+    assert mirror.differences() == [] and "header names" in node.log.read_text()

@@ -18,7 +18,7 @@ use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::kafka::{Kafka, Metadata, Partition, is_same_id, topics};
 use crate::run::SourceGroups;
 use crate::settings::{self, Settings};
-use crate::{Config, Mirror, Result, Status};
+use crate::{Config, Error, Mirror, Result, Status, archived};
 
 const CONCURRENT_PARTITIONS: usize = 16;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,6 +34,9 @@ pub struct CheckReport {
     pub differences: Vec<String>,
     /// The source's settings that Duramen doesn't support.
     pub unsupported_settings: BTreeSet<String>,
+    /// What the check could not show.
+    #[doc(hidden)]
+    pub warnings: Vec<String>,
 }
 
 /// The source at one moment.
@@ -58,7 +61,8 @@ impl Snapshot {
     }
 }
 
-/// Checks that the copy has what the source had when the check began. Without `is_full`, it compares three samples of each partition.
+/// Checks that the copy has what the source had when the check began, and is archived. Without `is_full`, it compares three samples of each
+/// partition.
 ///
 /// `progress` gets the number of compared partitions, and their total.
 pub async fn check(
@@ -144,6 +148,13 @@ pub async fn check(
         report.records += records;
         report.differences.extend(difference);
         progress(report.partitions, comparisons.len());
+    }
+    if let Some(sync_point) = status.stored.sync_point {
+        match archived::wait(&mirror, sync_point).await {
+            Ok(warning) => report.warnings.extend(warning.map(str::to_owned)),
+            Err(Error::Rejected { what, .. }) => report.differences.push(what),
+            Err(error) => return Err(error),
+        }
     }
     Ok(report)
 }

@@ -1,6 +1,7 @@
 //! A mirror's configuration file.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use duramen_client::text::{read_file_or_variable, to_text, variable_of};
@@ -11,8 +12,18 @@ use wildmatch::WildMatch;
 use crate::restore::PROGRESS_GROUP_PREFIX;
 use crate::{Error, Result};
 
-/// The brokers' own topics. One of them is mirrored only if `topics` has its exact name.
+/// The brokers' own topics. One of them is mirrored only by a pattern that starts with such a prefix too.
 const INTERNAL_PREFIXES: [&str; 3] = ["__", "_confluent", "_redpanda"];
+/// The topics of ksqlDB and MSK Connect. They have internal prefixes, but belong to applications, so the pattern `*` implies them.
+const APPLICATION_PATTERNS: [&str; 2] = ["_confluent-ksql-*", "__amazon_msk_connect_*"];
+/// The topics that Kafka Streams purges as soon as it has read them. The last four are those of foreign-key joins.
+const PURGED_PATTERNS: [&str; 5] = [
+    "*-repartition",
+    "*-subscription-registration-topic",
+    "*-subscription-response-topic",
+    "*-KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-*-topic",
+    "*-KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-*-topic",
+];
 const SYNC_INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(60);
 
@@ -28,6 +39,8 @@ pub struct Config {
     #[serde(deserialize_with = "duration")]
     pub(crate) sync_interval: Duration,
     pub(crate) kafka: KafkaConfig,
+    #[serde(skip)]
+    topic_patterns: OnceLock<TopicPatterns>,
 }
 
 impl Default for Config {
@@ -39,9 +52,10 @@ impl Default for Config {
             exclude_topics: Patterns::default(),
             groups: only("*"),
             exclude_groups: Patterns::default(),
-            auto_accept: only("*-repartition"),
+            auto_accept: Patterns(PURGED_PATTERNS.map(WildMatch::new).into()),
             sync_interval: Duration::from_secs(10),
             kafka: KafkaConfig::default(),
+            topic_patterns: OnceLock::new(),
         }
     }
 }
@@ -82,7 +96,7 @@ pub(crate) enum Sasl {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(from = "Vec<String>")]
-pub(crate) struct Patterns(Vec<WildMatch>);
+struct Patterns(Vec<WildMatch>);
 
 impl From<Vec<String>> for Patterns {
     fn from(patterns: Vec<String>) -> Self {
@@ -105,14 +119,14 @@ impl Patterns {
     }
 }
 
-pub(crate) fn selects_topic(included: &Patterns, excluded: &Patterns, name: &str) -> bool {
-    let is_internal = INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-    let is_selected = if is_internal {
-        included.texts().iter().any(|pattern| pattern == name)
-    } else {
-        included.matches(name)
-    };
-    is_selected && !excluded.matches(name)
+fn is_internal(name: &str) -> bool {
+    INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+pub(crate) fn selects_topic(patterns: &TopicPatterns, name: &str) -> bool {
+    let matches = |pattern: &String| WildMatch::new(pattern).matches(name);
+    let selects = |pattern: &String| (is_internal(pattern) || !is_internal(name)) && matches(pattern);
+    patterns.included.iter().any(selects) && !patterns.excluded.iter().any(matches)
 }
 
 fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Duration, D::Error> {
@@ -207,11 +221,23 @@ impl Config {
     }
 
     pub(crate) fn includes_topic(&self, name: &str) -> bool {
-        selects_topic(&self.topics, &self.exclude_topics, name)
+        selects_topic(self.topic_patterns(), name)
     }
 
-    pub(crate) fn topic_patterns(&self) -> TopicPatterns {
-        TopicPatterns { included: self.topics.texts(), excluded: self.exclude_topics.texts() }
+    /// Whether the filters would select the topic, if it didn't have an internal prefix.
+    pub(crate) fn omits_as_internal(&self, name: &str) -> bool {
+        self.topics.matches(name) && !self.exclude_topics.matches(name) && !self.includes_topic(name)
+    }
+
+    /// The implied patterns are spelled out. So a mirror that release 0.4.0 has begun takes their topics for newly added ones.
+    pub(crate) fn topic_patterns(&self) -> &TopicPatterns {
+        self.topic_patterns.get_or_init(|| {
+            let mut included = self.topics.texts();
+            if included.iter().any(|pattern| pattern == "*") {
+                included.extend(APPLICATION_PATTERNS.map(str::to_owned));
+            }
+            TopicPatterns { included, excluded: self.exclude_topics.texts() }
+        })
     }
 
     /// The items of `topics` that match none of these names.
@@ -239,8 +265,9 @@ impl Config {
     }
 
     pub(crate) fn digest_of_filters(&self) -> u64 {
-        let filters = [&self.topics, &self.exclude_topics, &self.groups, &self.exclude_groups]
-            .map(|patterns| patterns.texts().join("\n"));
+        let TopicPatterns { included, excluded } = self.topic_patterns();
+        let filters = [included, excluded, &self.groups.texts(), &self.exclude_groups.texts()]
+            .map(|patterns| patterns.join("\n"));
         let hash = blake3::hash(filters.join("\0").as_bytes());
         u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
@@ -256,4 +283,51 @@ pub(crate) fn read_text(file: &Path) -> Result<String> {
 
 pub(crate) fn unusable(file: &Path, reason: impl std::fmt::Display) -> Error {
     Error::Config(format!("can't use {}: {reason}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn internal_prefixes_need_a_pattern_that_has_one() {
+        for (topics, name, is_included, is_named) in [
+            ("*", "orders", true, false),
+            ("*", "__consumer_offsets", false, true),
+            ("*", "_confluent-ksql-a_command_topic", true, false),
+            ("*", "__amazon_msk_connect_offsets_a", true, false),
+            ("*", "_confluent-ksql-scratch", false, false),
+            ("*-changelog", "_confluent-ksql-a-changelog", false, true),
+            ("_confluent-*", "_confluent-metrics", true, false),
+            ("_*", "__transaction_state", false, true),
+            ("orders", "__consumer_offsets", false, false),
+        ] {
+            let config: Config =
+                toml::from_str(&format!("topics = [{topics:?}]\nexclude_topics = ['*scratch']")).unwrap();
+            let found = (config.includes_topic(name), config.omits_as_internal(name));
+            assert_eq!(found, (is_included, is_named), "{topics} {name}");
+        }
+    }
+
+    #[test]
+    fn stored_patterns_of_0_4_0_cover_no_application_topic() {
+        let stored = TopicPatterns { included: vec!["*".to_owned()], excluded: Vec::new() };
+        assert!(!selects_topic(&stored, "_confluent-ksql-a_command_topic"));
+        assert_ne!(*Config::default().topic_patterns(), stored);
+    }
+
+    #[test]
+    fn purged_topics_of_streams_are_accepted_by_default() {
+        for (name, is_accepted) in [
+            ("app-counts-repartition", true),
+            ("app-join-subscription-registration-topic", true),
+            ("app-join-subscription-response-topic", true),
+            ("app-KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-0000000006-topic", true),
+            ("app-KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-0000000014-topic", true),
+            ("app-KTABLE-FK-JOIN-SUBSCRIPTION-STATE-STORE-0000000008-changelog", false),
+            ("orders-topic", false),
+        ] {
+            assert_eq!(Config::default().accepts_changes_of(name), is_accepted, "{name}");
+        }
+    }
 }

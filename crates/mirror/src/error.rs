@@ -31,7 +31,7 @@ pub enum Error {
     Kafka { what: String, code: i16, reason: String },
     #[error("the Kafka cluster has the id {found}, but {expected} was expected")]
     ClusterChanged { expected: String, found: String },
-    #[error("a record batch is unusable: {0}")]
+    #[error("a record batch is unusable: {}", batch_problem(.0))]
     Batch(#[from] batch::Error),
     #[error(transparent)]
     Duramen(#[from] duramen_client::Error),
@@ -69,7 +69,7 @@ impl Error {
             ),
             Self::Kafka { .. } if self.is_denied() => (
                 "kafka_permission",
-                "grant Describe, DescribeConfigs and Read on the topics and groups; a restore also needs Create, Write, AlterConfigs and Delete",
+                "grant Describe, DescribeConfigs and Read on the topics and groups; a restore also needs Create, Write, AlterConfigs and Delete, and before Kafka 2.8 IdempotentWrite on the cluster",
             ),
             Self::Kafka { .. } => ("kafka_error", "check the brokers' logs"),
             Self::ClusterChanged { .. } => {
@@ -110,6 +110,16 @@ impl Error {
         [TopicAuthorizationFailed, GroupAuthorizationFailed, ClusterAuthorizationFailed]
             .into_iter()
             .any(|code| self.is(code))
+    }
+}
+
+fn batch_problem(error: &batch::Error) -> String {
+    match error {
+        // The usual message is for a producer.
+        batch::Error::Magic { found } => {
+            format!("it has message format {found}, but only format 2 can be copied")
+        }
+        _ => error.to_string(),
     }
 }
 

@@ -13,20 +13,27 @@ mod sasl;
 mod tls;
 pub(crate) mod topics;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use duramen_types::{Offset, StreamName};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
+use tokio::time::{Instant, sleep};
 
 use self::apis::Api;
+pub(crate) use self::apis::Needed;
 pub use self::apis::decode_any_response;
 pub(crate) use self::connection::Connection;
 pub(crate) use self::metadata::{Leader, Metadata, Partition, SourceTopic, is_same_id};
 use crate::config::KafkaConfig;
+use crate::error::RETRY_DELAY;
 use crate::{Error, Result};
+
+/// How long a rejected sign-in is retried if an earlier one has worked. Hosted brokers reject sign-ins that come too quickly.
+const SIGN_IN_RETRY_PERIOD: Duration = Duration::from_secs(20);
 
 /// The connections to one cluster.
 #[derive(Debug)]
@@ -37,6 +44,7 @@ pub(crate) struct Kafka {
     /// The addresses to ask for metadata, in order.
     known: RefCell<Vec<String>>,
     idle: RefCell<BTreeMap<String, Vec<Connection>>>,
+    has_signed_in: Cell<bool>,
 }
 
 impl Kafka {
@@ -47,6 +55,7 @@ impl Kafka {
             cluster_id: config.cluster_id.clone().map(OnceCell::from).unwrap_or_default(),
             known: RefCell::new(config.bootstrap.clone()),
             idle: RefCell::default(),
+            has_signed_in: Cell::default(),
         };
         kafka.metadata(Some(&[])).await?;
         Ok(kafka)
@@ -58,22 +67,50 @@ impl Kafka {
 
     /// A connection that is not shared.
     pub(crate) async fn open(&self, address: &str) -> Result<Connection> {
-        Box::pin(Connection::open(&self.config, address)).await
+        let deadline = Instant::now() + SIGN_IN_RETRY_PERIOD;
+        let mut delay = RETRY_DELAY;
+        loop {
+            match Box::pin(Connection::open(&self.config, address)).await {
+                Err(Error::Authentication { .. })
+                    if self.has_signed_in.get() && Instant::now() < deadline =>
+                {
+                    sleep(delay).await;
+                    delay = (delay * 2).min(SIGN_IN_RETRY_PERIOD / 10);
+                }
+                opened => return opened.inspect(|_| self.has_signed_in.set(true)),
+            }
+        }
     }
 
-    pub(crate) async fn call<R: Api>(&self, address: &str, request: &R) -> Result<R::Response> {
+    async fn take_connection(&self, address: &str) -> Result<Connection> {
         let idle = self.idle.borrow_mut().get_mut(address).and_then(|idle| {
             idle.retain(Connection::is_usable);
             idle.pop()
         });
-        let mut connection = match idle {
-            Some(connection) => connection,
-            None => self.open(address).await?,
-        };
+        match idle {
+            Some(connection) => Ok(connection),
+            None => self.open(address).await,
+        }
+    }
+
+    fn keep_connection(&self, connection: Connection) {
+        self.idle.borrow_mut().entry(connection.address.clone()).or_default().push(connection);
+    }
+
+    pub(crate) async fn call<R: Api>(&self, address: &str, request: &R) -> Result<R::Response> {
+        let mut connection = self.take_connection(address).await?;
         let response =
             connection.call(request).await.inspect_err(|_| _ = self.idle.borrow_mut().remove(address))?;
-        self.idle.borrow_mut().entry(address.to_owned()).or_default().push(connection);
+        self.keep_connection(connection);
         Ok(response)
+    }
+
+    /// Fails unless a broker supports all of these APIs.
+    pub(crate) async fn require(&self, apis: &[Needed]) -> Result {
+        let connection = self.take_connection(&self.metadata(Some(&[])).await?.origin).await?;
+        apis.iter().try_for_each(|api| connection.version_of(api).map(drop))?;
+        self.keep_connection(connection);
+        Ok(())
     }
 
     /// Describes these topics or all, according to any broker.

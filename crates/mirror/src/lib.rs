@@ -7,12 +7,14 @@
 //! | `kafka` | a small Kafka client that returns raw batches |
 //! | `run` | copying records, following the source's changes, and reaching sync points |
 //! | `stored` | a mirror's state in Duramen |
+//! | `archived` | waiting until Duramen's archive has a sync point |
 //! | `coverage` | how complete a topic's copy is |
 //! | `accept`, `check`, `promote`, `restore` | the operator's commands |
 //!
 //! The futures are not `Send`. Each command runs in one task, because it only moves compressed batches.
 
 mod accept;
+mod archived;
 mod baseline;
 mod check;
 mod config;
@@ -32,6 +34,8 @@ pub use self::error::Error;
 pub use self::kafka::decode_any_response;
 pub use self::promote::Promotion;
 pub use self::restore::{MappedRange, Restore, RestoreOptions, RestorePlan};
+#[doc(hidden)]
+pub use self::run::check_token;
 pub use self::run::{Event, Selection, run, select};
 pub use self::stored::{Mirror, Status};
 

@@ -3,6 +3,8 @@
 //! The only progress is in Kafka: the topic's records, and a group that has the bases and the request. A repeated command continues there.
 
 mod plan;
+mod preflight;
+mod source;
 mod target;
 mod truncation;
 mod writer;
@@ -12,7 +14,7 @@ use std::ops::Range;
 
 use duramen_client::Client;
 use duramen_types::mirror::{MirrorName, TopicCopy};
-use duramen_types::{Clock as _, HybridTime, Offset, StreamName, SystemClock, counted};
+use duramen_types::{Clock as _, HybridTime, Offset, StreamName, SystemClock};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 
@@ -148,16 +150,25 @@ impl Restore {
         }
         self.fit_retention(written.values().filter_map(|written| written.oldest_timestamp).min());
         self.fit_size_limit(written.values().map(|written| written.bytes).max().unwrap_or_default());
-        let omitted: u64 = written.values().map(|written| written.omitted).sum();
-        if omitted > 0 {
-            self.plan.warnings.push(format!(
-                "--before-timestamp has also omitted {} with an earlier timestamp, behind a later one",
-                counted(omitted, "record")
-            ));
-        }
         self.target.configure(&self.plan.settings).await?;
         self.target.finish(&mut self.progress).await?;
         Ok(written.values().map(|written| written.offsets.end.since(written.offsets.start)).sum())
+    }
+
+    /// The offset from which a partition is restored with its overwritten records too. Every attempt gets the same result.
+    fn uncompacted_from(&self, index: u32) -> Option<Offset> {
+        let partition = &self.copy.partitions[&index];
+        // Records behind the cut-off may have overwritten the values that it must keep.
+        if self.before_timestamp.is_some() {
+            return Some(partition.offsets.start);
+        }
+        if !self.progress.keeps_unread_records || !self.copy.topic.config.is_or_was_compacted() {
+            return None;
+        }
+        // Kafka compacts later than the copy does, so these groups would have got every update and tombstone.
+        let mirrored = partition.cursors.values().filter(|cursor| cursor.is_mirrored);
+        let oldest = mirrored.map(|cursor| cursor.committed.offset).min()?;
+        Some(oldest.max(partition.offsets.start)).filter(|unread| *unread < partition.offsets.end)
     }
 
     /// Raises `retention.bytes` if the largest partition exceeds it, or only warns if the operator chose the value. A copy with a pending

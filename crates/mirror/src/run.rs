@@ -5,6 +5,8 @@
 //! | It copies the records of the assigned partitions. | `copier`, `divergence`, `losses`, `positions` |
 //! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `first_copy`, `uncopied`, `cursors`, `trims`, `promoted` |
 //! | It sends heartbeats. | this one |
+//!
+//! `selection` is the dry run.
 
 mod copier;
 mod cursors;
@@ -16,25 +18,26 @@ mod first_copy;
 mod losses;
 mod positions;
 mod promoted;
+mod selection;
 mod trims;
 mod uncopied;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use duramen_client::{Client, ErrorCode};
-use duramen_types::mirror::{Registration, StatusStep, Step};
-use duramen_types::{HybridTime, StreamName};
-use serde::Serialize;
+use duramen_types::HybridTime;
+use duramen_types::mirror::{MirrorStatus, Registration, StatusStep, Step};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::cursors::{SourceGroups, group_label};
 use self::cycle::Cycles;
 use self::positions::Positions;
+pub use self::selection::{Selection, check_token, select};
+use crate::archived;
 use crate::error::retry;
-use crate::kafka::{Kafka, topics};
+use crate::kafka::Kafka;
 use crate::{Config, Error, Mirror, Result};
 
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,57 +45,15 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a running mirror reports.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// `kind` is `started`, `waiting`, `topic`, `setting`, `pending`, `accepted`, `skipped` or `promoted`.
+    /// `kind` is `started`, `waiting`, `topic`, `setting`, `pending`, `accepted`, `skipped`, `promoted` or `warning`.
     Notice { kind: &'static str, message: String },
     /// The bytes are those of this session.
     SyncPoint { time: HybridTime, partitions: usize, copied_bytes: u64 },
 }
 
-/// The topics and groups that a configuration selects.
-#[derive(Debug, Serialize)]
-#[non_exhaustive]
-pub struct Selection {
-    pub cluster_id: String,
-    /// Each with its number of partitions.
-    pub topics: BTreeMap<StreamName, u32>,
-    /// The consumer groups that have offsets in the selected topics.
-    pub groups: Vec<String>,
-    /// The selected groups that can't be copied, each with the reason.
-    pub skipped: BTreeMap<String, String>,
-}
-
-/// Asks Kafka what [`run`] would copy.
-pub async fn select(config: &Config) -> Result<Selection> {
-    let kafka = Kafka::connect(&config.kafka).await?;
-    retry(async || {
-        let metadata = kafka.metadata(None).await?;
-        let names = metadata.topics.keys().filter(|name| config.includes_topic(name.as_str()));
-        let topics = names
-            .map(|name| Ok((name.clone(), metadata.topic(name)?.partitions())))
-            .collect::<Result<BTreeMap<_, _>>>()?;
-        let names = Vec::from_iter(topics.keys().cloned());
-        if let Some(pattern) =
-            config.unused_patterns(&Vec::from_iter(names.iter().map(StreamName::as_str))).first()
-        {
-            return Err(Error::rejected(
-                format!("Kafka lists no topic {pattern}"),
-                "correct `topics`, or grant the permission Describe",
-            ));
-        }
-        for settings in topics::settings(&kafka, &metadata.origin, &names, |_, _| false).await?.into_values()
-        {
-            settings?;
-        }
-        let found = SourceGroups::read(&kafka, config, &metadata, &BTreeMap::new()).await?;
-        let groups = found.offsets.keys().map(ToString::to_string).collect();
-        Ok(Selection { cluster_id: kafka.cluster_id().to_owned(), topics, groups, skipped: found.skipped })
-    })
-    .await
-}
-
 /// Runs the mirror until `stop` completes or the mirror is promoted. Once it has connected, it outlasts any outage on either side.
 ///
-/// With `once`, it returns at its first sync point, and fails if anything needs an operator.
+/// With `once`, it returns when the archive has its first sync point, and fails if anything needs an operator.
 pub async fn run(
     client: &Client,
     config: &Config,
@@ -102,6 +63,7 @@ pub async fn run(
 ) -> Result {
     let mirror = Mirror::new(client, config.name()?);
     let kafka = Kafka::connect(&config.kafka).await?;
+    retry(async || kafka.require(&selection::APIS).await).await?;
     if mirror.find(None).await?.is_some_and(|status| status.stored.has_ended) {
         return Err(Error::rejected(
             format!("mirror {} is promoted", mirror.name),
@@ -143,15 +105,36 @@ pub async fn run(
         );
         session.delay.take();
         let result = tokio::select! {
-            result = Box::pin(Cycles::new(&session).run()) => result,
+            result = Box::pin(Cycles::new(&session).run()) => result.map(Some),
             never = Box::pin(copier::run(&session)) => match never {},
             () = session.hold() => continue,
-            () = &mut stop => stopped(),
+            () = &mut stop => stopped().map(|()| None),
         };
         // If this fails, the next process waits for the lease to end.
         let _ = timeout(RELEASE_TIMEOUT, session.release(result.as_ref().err())).await;
-        return result;
+        let Some(status) = result? else { return Ok(()) };
+        // A pending change fails the run, but the other topics should reach the archive all the same.
+        let warning = tokio::select! {
+            archived = archived::wait(&mirror, status.sync_point.unwrap_or_default()) => archived?,
+            () = &mut stop => return stopped(),
+        };
+        if let Some(warning) = warning {
+            session.notice("warning", warning.to_owned());
+        }
+        return check_needs_no_operator(&status);
     }
+}
+
+fn check_needs_no_operator(status: &MirrorStatus) -> Result {
+    let pending = status
+        .pending
+        .iter()
+        .map(|((topic, _), change)| format!("topic {topic} has a pending change: {}", change.detail));
+    let skipped = status.skipped.iter().map(|(what, reason)| format!("{what} is skipped: {reason}"));
+    pending
+        .chain(skipped)
+        .next()
+        .map_or(Ok(()), |what| Err(Error::rejected(what, "see `duramenctl mirror status`")))
 }
 
 struct Session<'a> {
@@ -220,7 +203,7 @@ impl Session<'_> {
         let registration = Registration {
             cluster_id: self.kafka.cluster_id().to_owned(),
             filters: self.config.digest_of_filters(),
-            topics: self.config.topic_patterns(),
+            topics: self.config.topic_patterns().clone(),
             interval_ms: self.config.sync_interval.as_millis().try_into().unwrap_or(u32::MAX),
         };
         self.mirror.change(Step::Status(StatusStep::Acquire(registration))).await.map(Some)

@@ -13,6 +13,8 @@ use uuid::Uuid;
 pub(crate) type Settings = BTreeMap<String, String>;
 
 pub(crate) const UNLIMITED_RETENTION: &str = "-1";
+/// Stands for "unlimited" in the settings that don't allow -1.
+pub(crate) const MAX_DURATION_MS: &str = "9223372036854775807";
 /// The `retention.bytes` of a topic that a restore is writing. It removes nothing, and tells a mirror that the settings are temporary.
 pub(crate) const RESTORING_MARK: &str = "9000000000000000053";
 
@@ -35,6 +37,11 @@ const ALWAYS_COPIED: [&str; 11] = [
 pub(crate) fn is_copied(name: &str, is_set_on_topic: bool) -> bool {
     ALWAYS_COPIED.contains(&name)
         || (is_set_on_topic && !name.ends_with(".throttled.replicas") && !TopicConfig::is_internal(name))
+}
+
+/// A broker's value as Apache Kafka would spell it. Redpanda keeps tombstones for ever if their retention is -1.
+pub(crate) fn standard_value<'a>(name: &str, value: &'a str) -> &'a str {
+    if name == DELETE_RETENTION_MS && value == UNLIMITED_RETENTION { MAX_DURATION_MS } else { value }
 }
 
 /// The settings of a copy that Kafka has too.
@@ -93,6 +100,15 @@ pub(crate) fn substitutes(ours: &Settings, theirs: &Settings) -> Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unlimited_tombstone_retention_gets_a_valid_value() {
+        assert_eq!(standard_value(DELETE_RETENTION_MS, "-1").parse(), Ok(i64::MAX));
+        assert_eq!(
+            [standard_value(DELETE_RETENTION_MS, "0"), standard_value(RETENTION_MS, "-1")],
+            ["0", "-1"]
+        );
+    }
 
     #[test]
     fn copy_keeps_what_either_side_would_keep() {

@@ -22,14 +22,14 @@ pub enum MirrorCommand {
     Run {
         /// Configuration file.
         file: PathBuf,
-        /// Exit at the first sync point. The exit code is 1 if a change is pending, or if anything is skipped.
+        /// Exit when the archive has the first sync point. The exit code is 1 if a change is pending, or if anything is skipped.
         #[arg(long)]
         once: bool,
-        /// List the selected topics and groups, and copy nothing.
+        /// Check the permissions, list the selected topics and groups, and copy nothing.
         #[arg(long, conflicts_with = "once")]
         dry_run: bool,
     },
-    /// Show the sync point, pending changes and losses of mirrors.
+    /// Show the sync point, recovery point, pending changes and losses of mirrors.
     #[command(after_help = examples!["duramenctl mirror status", "duramenctl mirror status prod --as-of -2h"])]
     Status {
         /// Name or configuration file of a mirror [default: all mirrors].

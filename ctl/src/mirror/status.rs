@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_client::when;
+use duramen_client::{MirrorArchive, when};
 use duramen_mirror::{Mirror, Status};
 use duramen_types::mirror::{ChangeKind, MirrorName, PendingChange};
-use duramen_types::{StreamName, counted};
+use duramen_types::{HybridTime, StreamName, counted};
 use serde_json::{Value, json};
 
 use super::{Result, name_of};
@@ -28,14 +28,19 @@ pub async fn show(mirror: Option<&str>, as_of: Option<&str>, to: &Connection) ->
     }
     for name in &names {
         let mirror = Mirror::new(&client, name);
+        // Read first, so that the recovery point is never after the sync point.
+        let archive = match as_of {
+            Some(_) => MirrorArchive::Unknown,
+            None => client.describe_mirror_archive(false).await?,
+        };
         let status = mirror.status(as_of).await?;
         let topics = Topics::from_iter(
             mirror.topics(as_of).await?.into_iter().map(|(name, copy)| (name, copy.topic.config.partitions)),
         );
         if to.as_json {
-            output::json(&document(name, &status, &topics))?
+            output::json(&document(name, &status, &topics, &archive))?
         } else {
-            print(name, &status, &topics)?
+            print(name, &status, &topics, &archive)?
         }
     }
     Ok(())
@@ -45,7 +50,14 @@ pub fn change_json(topic: &StreamName, kind: ChangeKind, change: &PendingChange)
     json!({ "topic": topic, "kind": kind, "frozen": kind.freezes(), "since": when::format(change.since), "detail": change.detail })
 }
 
-fn document(name: &MirrorName, Status { stored, time, state, .. }: &Status, topics: &Topics) -> Value {
+fn document(name: &MirrorName, status: &Status, topics: &Topics, archive: &MirrorArchive) -> Value {
+    let Status { stored, time, state, .. } = status;
+    let (recovery_point, archive_error) = match archive {
+        MirrorArchive::Present { recovery_points, error, .. } => {
+            (recovery_points.get(name).copied(), error.as_ref())
+        }
+        _ => (None, None),
+    };
     let pending = stored.pending.iter().map(|((topic, kind), change)| change_json(topic, *kind, change));
     json!({
         "name": name,
@@ -53,6 +65,9 @@ fn document(name: &MirrorName, Status { stored, time, state, .. }: &Status, topi
         "cluster_id": stored.registration.cluster_id,
         "sync_point": stored.sync_point.map(when::format),
         "sync_point_age_seconds": stored.sync_point.map(|point| time.since(point).as_secs_f64()),
+        "recovery_point": recovery_point.map(when::format),
+        "recovery_point_age_seconds": recovery_point.map(|point| time.since(point).as_secs_f64()),
+        "archive_error": archive_error,
         "waiting_for": Some(&stored.delay).filter(|delay| !delay.is_empty()),
         "topics": topics,
         "promoted_topics": stored.promoted,
@@ -64,14 +79,15 @@ fn document(name: &MirrorName, Status { stored, time, state, .. }: &Status, topi
 }
 
 pub fn sync_point(status: &Status) -> String {
-    let age = Duration::from_secs(status.stored.sync_age(status.time).as_secs());
-    status.stored.sync_point.map_or_else(
-        || "none".to_owned(),
-        |point| format!("{} ({} old)", when::format(point), when::format_duration(age)),
-    )
+    status.stored.sync_point.map_or_else(|| "none".to_owned(), |point| with_age(point, status.time))
 }
 
-fn print(name: &MirrorName, status: &Status, topics: &Topics) -> Result {
+fn with_age(point: HybridTime, now: HybridTime) -> String {
+    let age = Duration::from_secs(now.since(point).as_secs());
+    format!("{} ({} old)", when::format(point), when::format_duration(age))
+}
+
+fn print(name: &MirrorName, status: &Status, topics: &Topics, archive: &MirrorArchive) -> Result {
     let stored = &status.stored;
     let partitions: u64 = topics.values().copied().map(u64::from).sum();
     let mut fields = vec![
@@ -80,6 +96,17 @@ fn print(name: &MirrorName, status: &Status, topics: &Topics) -> Result {
         ("topics", format!("{}, with {}", topics.len(), counted(partitions, "partition"))),
         ("sync point", sync_point(status)),
     ];
+    match archive {
+        MirrorArchive::Present { recovery_points, error, .. } => {
+            let point = recovery_points.get(name).map(|point| with_age(*point, status.time));
+            fields.push(("recovery point", point.unwrap_or_else(|| "none is in the archive yet".to_owned())));
+            fields.extend(error.clone().map(|error| ("archive error", error)));
+        }
+        MirrorArchive::Absent => {
+            fields.push(("recovery point", "none, because the node has no archive".to_owned()))
+        }
+        _ => {}
+    }
     if !stored.delay.is_empty() && !stored.has_ended {
         fields.push(("waiting", stored.delay.clone()));
     }

@@ -18,6 +18,19 @@ pub(crate) trait Api: Request {
     const LAYOUT: &[Field];
 }
 
+/// An API that a command needs, with the versions that it can use.
+pub(crate) struct Needed {
+    pub(super) name: &'static str,
+    pub(super) key: i16,
+    pub(super) versions: RangeInclusive<i16>,
+}
+
+impl Needed {
+    pub(crate) const fn of<R: Api>() -> Self {
+        Self { name: R::NAME, key: R::KEY, versions: R::USED }
+    }
+}
+
 type Decodes = fn(Bytes, i16) -> bool;
 
 macro_rules! apis {
@@ -50,7 +63,7 @@ apis! {
     Metadata(MetadataRequest) 7..=12 =>
         [Fixed(4), Structs(&[Fixed(4), Text, Fixed(4), Text]), Text, Fixed(4), Structs(METADATA_TOPIC), Since(8, &Until(10, &Fixed(4)))];
     Fetch(FetchRequest) 10..=10 => [Fixed(10), Structs(&[Text, Structs(&[Fixed(30), Structs(&[Fixed(16)]), Blob])])];
-    ListOffsets(ListOffsetsRequest) 5..=5 => [Fixed(4), Structs(&[Text, Structs(&[Fixed(26)])])];
+    ListOffsets(ListOffsetsRequest) 4..=5 => [Fixed(4), Structs(&[Text, Structs(&[Fixed(26)])])];
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=3 => [Fixed(4), Structs(&[Text, Structs(&[Fixed(18)])])];
     ListGroups(ListGroupsRequest) 2..=4 => [Fixed(6), Structs(&[Text, Text, Since(4, &Text)])];
     DescribeGroups(DescribeGroupsRequest) 2..=2 =>
@@ -130,6 +143,13 @@ mod tests {
             .with_brokers(vec![Default::default()])
             .with_topics(vec![topic]);
         check::<messages::MetadataRequest>(&metadata);
+        // Redpanda 25.3 has no later version.
+        assert!(messages::ListOffsetsRequest::USED.contains(&4));
+        let offsets = messages::list_offsets_response::ListOffsetsTopicResponse::default()
+            .with_partitions(vec![Default::default()]);
+        check::<messages::ListOffsetsRequest>(
+            &messages::ListOffsetsResponse::default().with_topics(vec![offsets]),
+        );
         check::<messages::ListGroupsRequest>(
             &messages::ListGroupsResponse::default().with_groups(vec![ListedGroup::default()]),
         );

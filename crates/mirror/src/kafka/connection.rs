@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::apis::{Api, decode};
+use super::apis::{Api, Needed, decode};
 use super::{check, sasl, text, tls};
 use crate::config::KafkaConfig;
 use crate::{Error, Result};
@@ -86,13 +86,16 @@ impl Connection {
         self.versions.contains_key(&(ApiKey::AlterReplicaLogDirs as i16))
     }
 
-    pub(crate) async fn call<R: Api>(&mut self, request: &R) -> Result<R::Response> {
-        let version = self
-            .versions
-            .get(&R::KEY)
-            .and_then(|supported| R::USED.rev().find(|version| supported.contains(version)));
+    /// The newest version of the API that both sides know.
+    pub(super) fn version_of(&self, api: &Needed) -> Result<i16> {
+        let supported = self.versions.get(&api.key);
         let version =
-            version.ok_or_else(|| Error::Unsupported { address: self.address.clone(), api: R::NAME })?;
+            supported.and_then(|supported| api.versions.clone().rfind(|own| supported.contains(own)));
+        version.ok_or_else(|| Error::Unsupported { address: self.address.clone(), api: api.name })
+    }
+
+    pub(crate) async fn call<R: Api>(&mut self, request: &R) -> Result<R::Response> {
+        let version = self.version_of(&Needed::of::<R>())?;
         self.call_version(request, version).await
     }
 

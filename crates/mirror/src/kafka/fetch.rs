@@ -137,16 +137,24 @@ impl<'a> RecordReader<'a> {
                 continue;
             };
             if is_committed {
-                for record in &batch.open()?.records(batch.offsets.start)? {
-                    let record = record?;
-                    if self.unread.contains(&record.offset) {
-                        self.records.push_back((record.offset, record.to_record()));
-                    }
-                }
+                self.records = self
+                    .unread_records(&batch)
+                    .or_else(|error| self.unread_records(&batch.with_valid_header_names().ok_or(error)?))?;
             }
             self.unread.start = self.unread.start.max(batch.offsets.end);
         }
         Ok(self.records.pop_front())
+    }
+
+    fn unread_records(&self, batch: &FetchedBatch) -> Result<VecDeque<(Offset, Record)>> {
+        let mut records = VecDeque::new();
+        for record in &batch.open()?.records(batch.offsets.start)? {
+            let record = record?;
+            if self.unread.contains(&record.offset) {
+                records.push_back((record.offset, record.to_record()));
+            }
+        }
+        Ok(records)
     }
 
     async fn fetch(&mut self) -> Result {

@@ -13,6 +13,9 @@ use crate::config::{KafkaConfig, Sasl, read_text};
 use crate::{Error, Result};
 
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pauses before the repetitions of a token request that may succeed later.
+const TOKEN_RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(4)];
 const MAX_TOKEN_RESPONSE_BYTES: usize = 1 << 20;
 
 pub(super) type TokenResult = std::result::Result<String, Box<dyn StdError>>;
@@ -124,9 +127,19 @@ impl Login<'_> {
     async fn token(&self) -> TokenResult {
         match (&self.config.token_file, &self.config.token_url) {
             (Some(file), _) => Ok(read_text(file)?),
-            (_, Some(url)) => self.request_token(url).await,
+            (_, Some(url)) => self.request_token_with_retries(url).await,
             _ => Box::pin(msk::token(self.config.region.as_deref().unwrap_or_default())).await,
         }
+    }
+
+    async fn request_token_with_retries(&self, url: &str) -> TokenResult {
+        for delay in TOKEN_RETRY_DELAYS {
+            match self.request_token(url).await {
+                Err(error) if error.downcast_ref().is_some_and(may_pass) => tokio::time::sleep(delay).await,
+                result => return result,
+            }
+        }
+        self.request_token(url).await
     }
 
     /// The client credentials grant of OAuth 2.
@@ -154,5 +167,13 @@ impl Login<'_> {
         }
         let document: Value = serde_json::from_slice(&body)?;
         Ok(document["access_token"].as_str().ok_or("the response has no access_token")?.to_owned())
+    }
+}
+
+/// Whether the same request to a token endpoint may succeed later.
+fn may_pass(error: &reqwest::Error) -> bool {
+    match error.status() {
+        Some(status) => status.is_server_error() || status == reqwest::StatusCode::TOO_MANY_REQUESTS,
+        None => !error.is_builder(),
     }
 }

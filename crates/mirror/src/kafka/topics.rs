@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 
 use super::{Kafka, Partition, check, offset, omitted, text, topic_name};
 use crate::Result;
-use crate::settings::Settings;
+use crate::settings::{Settings, standard_value};
 
 const TOPIC_RESOURCE: i8 = 2;
 const SET_ON_TOPIC: i8 = 1;
@@ -49,8 +49,10 @@ pub(crate) async fn settings(
                 .configs
                 .iter()
                 .filter(|setting| keep(&setting.name, setting.config_source == SET_ON_TOPIC));
-            let values = kept
-                .filter_map(|setting| Some((setting.name.to_string(), setting.value.as_ref()?.to_string())));
+            let values = kept.filter_map(|setting| {
+                let value = standard_value(&setting.name, setting.value.as_ref()?);
+                Some((setting.name.to_string(), value.to_owned()))
+            });
             let checked =
                 check(result.error_code, None, format_args!("the request for the settings of topic {name}"));
             all.insert(name.clone(), checked.map(|()| values.collect()));

@@ -9,7 +9,7 @@ use duramen_types::{Offset, ReadView, StreamName, counted};
 use uuid::Uuid;
 
 use super::target::{PROGRESS_GROUP_PREFIX, Phase, Progress, Target};
-use super::{Restore, RestoreOptions, RestorePlan, truncation};
+use super::{Restore, RestoreOptions, RestorePlan, preflight, source, truncation};
 use crate::coverage::{Coverage, mirror_warnings, missed_tombstones};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
@@ -39,6 +39,7 @@ pub(super) async fn prepare(
         ));
     }
     let target = Target { kafka: Kafka::connect(&config.kafka).await?, name };
+    preflight::check_apis(&target).await?;
     let id = target.find().await?;
     let request = describe_request(client, source, options);
     let mut interrupted = if let Some(id) = id { target.load(id).await? } else { None };
@@ -57,7 +58,12 @@ pub(super) async fn prepare(
         Some((time, _)) => *time,
         None => client.describe_mirrors(None).await?.time,
     };
-    let mut progress = interrupted.unwrap_or_else(|| Progress { request, as_of, ..Progress::default() });
+    let mut progress = interrupted.unwrap_or_else(|| Progress {
+        request,
+        as_of,
+        keeps_unread_records: !options.skips_groups,
+        ..Progress::default()
+    });
     progress.skips_groups |= options.skips_groups;
 
     let missing = || {
@@ -111,11 +117,12 @@ pub(super) async fn prepare(
         None => planner.use_new_topic().await?,
     }
     planner.check_target_is_copied(if is_resumed { None } else { id }).await?;
+    planner.warn_of_omitted_records().await?;
     planner.choose_settings()?;
     retry(async || planner.choose_groups().await).await?;
     retry(async || planner.check_other_groups().await).await?;
-    let restore = planner.restore;
-    restore.target.create(&restore.plan, true).await?;
+    let mut restore = planner.restore;
+    preflight::check(&mut restore).await?;
     Ok(restore)
 }
 
@@ -311,6 +318,47 @@ impl Planner<'_> {
         )
     }
 
+    async fn warn_of_omitted_records(&mut self) -> Result {
+        let Restore { client, records_as_of, plan, .. } = &mut self.restore;
+        let Some(before) = self.options.before_timestamp else { return Ok(()) };
+        let mut omitted = 0;
+        for index in 0..plan.partitions {
+            omitted +=
+                source::count_omitted(client, &plan.source.partition(index), *records_as_of, before).await?;
+        }
+        if omitted > 0 {
+            plan.warnings.push(format!(
+                "--before-timestamp also omits {} with an earlier timestamp, behind a later one",
+                counted(omitted, "record")
+            ));
+        }
+        Ok(())
+    }
+
+    /// Counts the records that a truncation deletes and doesn't write again. `present` is the copy that follows Kafka's topic.
+    async fn warn_of_later_records(&mut self, present: &TopicCopy) -> Result {
+        let Restore { client, copy, plan, .. } = &mut self.restore;
+        let mut later = 0;
+        for (index, partition) in &present.partitions {
+            let first_later = match copy.partitions.get(index) {
+                Some(restored) if plan.source == plan.topic && restored.id == partition.id => {
+                    restored.offsets.end.max(partition.offsets.start)
+                }
+                _ => partition.offsets.start,
+            };
+            later += partition.offsets.end.since(first_later);
+        }
+        if later > 0 && plan.truncated_offsets > 0 {
+            plan.warnings.push(format!(
+                "--truncate discards up to {} of {}; `--as-of {}` still finds them within the recovery window",
+                counted(later, "later record"),
+                plan.topic,
+                when::format(client.describe_mirrors(None).await?.time)
+            ));
+        }
+        Ok(())
+    }
+
     /// Notes the target's mirror, and returns its copy unless that is frozen.
     async fn find_copy_of_target(&mut self) -> Result<Option<TopicCopy>> {
         let Restore { client, plan, .. } = &mut self.restore;
@@ -333,6 +381,9 @@ impl Planner<'_> {
         let copy = self.find_copy_of_target().await?;
         let Some(id) = truncated else { return Ok(()) };
         let copy = copy.filter(|copy| is_same_id(id, settings::source_id(&copy.topic.config)));
+        if let Some(present) = &copy {
+            self.warn_of_later_records(present).await?;
+        }
         let Restore { client, target, plan, .. } = &self.restore;
         let uncopied = match truncation::count_uncopied(client, target, copy.as_ref()).await {
             // The records that are being replaced may be unreadable.

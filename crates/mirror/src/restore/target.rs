@@ -17,22 +17,21 @@ use crate::kafka::offsets::{self, Bound, Offsets};
 use crate::kafka::topics::{self, NewTopic};
 use crate::kafka::{Kafka, Metadata, Partition, check, omitted};
 use crate::settings::{
-    CLEANUP_POLICY, RESTORING_MARK, RETENTION_BYTES, RETENTION_MS, Settings, TIMESTAMP_TYPE,
+    CLEANUP_POLICY, MAX_DURATION_MS, RESTORING_MARK, RETENTION_BYTES, RETENTION_MS, Settings, TIMESTAMP_TYPE,
 };
 use crate::{Error, Result};
 
 pub(crate) const PROGRESS_GROUP_PREFIX: &str = "duramen-restore-";
 
-const UNLIMITED: &str = "9223372036854775807";
 /// The settings that a topic has while it is being restored. Kafka would otherwise delete, reject or restamp old records.
 const WHILE_RESTORING: [(&str, &str); 7] = [
     (CLEANUP_POLICY, "delete"),
     (RETENTION_MS, "-1"),
     (RETENTION_BYTES, RESTORING_MARK),
     (TIMESTAMP_TYPE, "CreateTime"),
-    ("message.timestamp.after.max.ms", UNLIMITED),
-    ("message.timestamp.before.max.ms", UNLIMITED),
-    ("message.timestamp.difference.max.ms", UNLIMITED),
+    ("message.timestamp.after.max.ms", MAX_DURATION_MS),
+    ("message.timestamp.before.max.ms", MAX_DURATION_MS),
+    ("message.timestamp.difference.max.ms", MAX_DURATION_MS),
 ];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +58,9 @@ pub(super) struct Progress {
     pub(super) skips_groups: bool,
     /// A transaction of the source was open at the first attempt.
     pub(super) omits_transaction: bool,
+    /// The groups get their unread records uncompacted. A restore that release 0.4.0 has begun continues without that.
+    #[serde(default)]
+    pub(super) keeps_unread_records: bool,
     pub(super) phase: Phase,
     #[serde(skip)]
     pub(super) bases: Offsets,
@@ -143,29 +145,32 @@ impl Target {
                 "stop its producers, and repeat the command",
             ));
         }
-        let allocate = async |metadata: Metadata| {
-            let producer = self
-                .kafka
-                .call(&metadata.origin, &InitProducerIdRequest::default().with_transactional_id(None))
-                .await?;
-            check(producer.error_code, None, format_args!("the request for a producer id"))?;
-            Ok((
-                metadata.topic(&self.name)?.id,
-                producer.producer_id.cast_unsigned(),
-                producer.producer_epoch.cast_unsigned(),
-            ))
-        };
-        (progress.topic_id, progress.producer_id, progress.producer_epoch) = self.retry(allocate).await?;
+        progress.topic_id = self.retry(async |metadata| Ok(metadata.topic(&self.name)?.id)).await?;
         self.save(progress).await
+    }
+
+    /// Returns a new producer's id and epoch.
+    pub(super) async fn new_producer(&self) -> Result<(u64, u16)> {
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        self.retry(async |metadata| {
+            let producer = self.kafka.call(&metadata.origin, &request).await?;
+            check(producer.error_code, None, format_args!("the request for a producer id"))?;
+            Ok((producer.producer_id.cast_unsigned(), producer.producer_epoch.cast_unsigned()))
+        })
+        .await
+    }
+
+    /// The temporary settings that this Kafka knows. The topic must exist.
+    pub(super) async fn temporary_settings(&self) -> Result<Settings> {
+        let known =
+            self.retry(async |metadata| self.settings_at(&metadata.origin, |_, _| true).await).await?;
+        let temporary = WHILE_RESTORING.iter().filter(|(name, _)| known.contains_key(*name));
+        Ok(temporary.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
     }
 
     /// Returns once every broker reports the temporary settings.
     pub(super) async fn suspend_settings(&self, settings: &Settings) -> Result {
-        let known =
-            self.retry(async |metadata| self.settings_at(&metadata.origin, |_, _| true).await).await?;
-        let temporary = WHILE_RESTORING.iter().filter(|(name, _)| known.contains_key(*name));
-        let temporary =
-            Settings::from_iter(temporary.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+        let temporary = self.temporary_settings().await?;
         self.configure(&settings.clone().into_iter().chain(temporary.clone()).collect()).await?;
         self.retry(async |metadata| {
             for broker in &metadata.brokers {
@@ -235,7 +240,7 @@ impl Target {
             .await
     }
 
-    fn progress_group(&self) -> String {
+    pub(super) fn progress_group(&self) -> String {
         format!("{PROGRESS_GROUP_PREFIX}{}", self.name)
     }
 

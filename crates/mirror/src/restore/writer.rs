@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use duramen_client::{ReadOptions, ReadRecord, Reader};
+use duramen_client::ReadRecord;
 use duramen_types::batch::{Batch, BatchBuilder, Codec, Limits, Options};
-use duramen_types::{Offset, Producer, ProducerId, ReadView};
+use duramen_types::{Offset, Producer, ProducerId};
 use kafka_protocol::ResponseError;
 
+use super::source::Source;
 use super::target::Phase;
 use super::{MappedRange, Restore};
 use crate::error::retry;
@@ -34,8 +35,6 @@ pub(super) struct Written {
     pub(super) oldest_timestamp: Option<u64>,
     /// About their size before compression.
     pub(super) bytes: u64,
-    /// The records that are older than `--before-timestamp`, but follow one that isn't.
-    pub(super) omitted: u64,
 }
 
 impl Written {
@@ -50,8 +49,7 @@ pub(super) struct PartitionWriter<'a> {
     partition: &'a Partition,
     report: &'a dyn Fn(MappedRange) -> Result,
     /// `None` after its last record.
-    source: Option<Reader>,
-    is_cut_off: bool,
+    source: Option<Source>,
     /// The next records, each with the codec of its batch.
     queue: VecDeque<(ReadRecord, Codec)>,
     queued_bytes: usize,
@@ -71,12 +69,9 @@ impl<'a> PartitionWriter<'a> {
         report: &'a dyn Fn(MappedRange) -> Result,
     ) -> Self {
         let base = restore.progress.bases[partition];
-        let options = ReadOptions { as_of: Some(restore.records_as_of), ..ReadOptions::default() };
-        // Records behind the cut-off may have overwritten the values that it must keep.
-        let view =
-            if restore.before_timestamp.is_some() { ReadView::Uncompacted } else { ReadView::Compacted };
-        let source =
-            restore.client.reader(&restore.plan.source.partition(partition.index), options).with_view(view);
+        let stream = restore.plan.source.partition(partition.index);
+        let uncompacted_from = restore.uncompacted_from(partition.index);
+        let source = Source::new(&restore.client, &stream, restore.records_as_of, uncompacted_from);
         // Compression can enlarge a batch.
         let limits = [MAX_MESSAGE_BYTES, "segment.bytes"]
             .map(|name| limit(&restore.plan.settings, name).map(|bytes| bytes / 2));
@@ -85,7 +80,6 @@ impl<'a> PartitionWriter<'a> {
             partition,
             report,
             source: Some(source),
-            is_cut_off: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             batch_bytes: limits.into_iter().flatten().fold(MAX_BATCH_BYTES, u64::min) as usize,
@@ -119,23 +113,20 @@ impl<'a> PartitionWriter<'a> {
         while let Some(source) = self.source.as_mut()
             && self.queued_bytes < self.batch_bytes
         {
-            let Some(batch) = source.next_batch().await? else {
+            let Some((records, codec)) = source.next().await? else {
                 self.source = None;
                 break;
             };
-            for read in batch.records()? {
-                let is_late =
-                    self.restore.before_timestamp.is_some_and(|before| read.record.timestamp >= before);
-                self.is_cut_off |= is_late;
-                if self.is_cut_off {
-                    self.written.omitted += u64::from(!is_late);
-                    continue;
+            for read in records {
+                if self.restore.before_timestamp.is_some_and(|before| read.record.timestamp >= before) {
+                    self.source = None;
+                    break;
                 }
                 let timestamps = [self.written.oldest_timestamp, read.record.timestamp.try_into().ok()];
                 self.written.oldest_timestamp = timestamps.into_iter().flatten().min();
                 self.queued_bytes += weight(&read);
                 self.written.bytes += weight(&read) as u64;
-                self.queue.push_back((read, batch.batch().compression()));
+                self.queue.push_back((read, codec));
             }
         }
         Ok(!self.queue.is_empty())

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::cursors::{CursorPlanner, SourceGroups};
 use super::discovery::{Discovery, View};
 use super::positions::Delay;
+use super::trims::Copies;
 use super::{Event, Session, losses, trims};
 use crate::error::RETRY_FOR;
 use crate::kafka::offsets::{self, Bound, Offsets};
@@ -75,15 +76,15 @@ impl<'a> Cycles<'a> {
         }
     }
 
-    /// Returns only with `once`, or if the source has become another cluster.
-    pub(super) async fn run(mut self) -> Result {
+    /// Returns only at the first sync point with `once`, or if the source has become another cluster.
+    pub(super) async fn run(mut self) -> Result<MirrorStatus> {
         let interval = self.session.config.sync_interval;
         let mut last_healthy = Instant::now();
         let mut last_report = Instant::now();
         loop {
             let mut pause = POLL_INTERVAL;
             let delay = match self.step().await {
-                Ok(Progress::Synced(status)) if self.session.once => return check_needs_no_operator(&status),
+                Ok(Progress::Synced(status)) if self.session.once => return Ok(*status),
                 Ok(Progress::Synced(_) | Progress::Idle) => None,
                 Ok(Progress::Waiting(delay)) => Some(delay),
                 Err(error @ Error::ClusterChanged { .. }) => return Err(error),
@@ -165,7 +166,7 @@ impl<'a> Cycles<'a> {
                     self.view.topics.get(&partition.topic)?.partitions.get(&partition.index)?.offsets.end,
                 ))
             });
-            trims::plan(self.session, &self.view, &starts, &tails.collect()).await?;
+            trims::plan(self.session, &self.view, &starts, &tails.collect(), Copies::MayLag).await?;
             self.view.status = self.session.mirror.status(None).await?.stored;
         }
         Ok(())
@@ -256,7 +257,8 @@ impl<'a> Cycles<'a> {
         {
             mirror.sync(updates).await?;
         }
-        mirror.sync(trims::plan(self.session, &self.view, &cycle.starts, &cycle.watermarks).await?).await?;
+        let trims = trims::plan(self.session, &self.view, &cycle.starts, &cycle.watermarks, Copies::CaughtUp);
+        mirror.sync(trims.await?).await?;
 
         let skipped = BTreeMap::from_iter(
             self.view
@@ -300,16 +302,4 @@ enum Progress {
 
 fn ids_of(view: &View) -> BTreeMap<StreamName, TopicId> {
     view.topics.iter().map(|(name, copy)| (name.clone(), copy.topic.id)).collect()
-}
-
-fn check_needs_no_operator(status: &MirrorStatus) -> Result {
-    let pending = status
-        .pending
-        .iter()
-        .map(|((topic, _), change)| format!("topic {topic} has a pending change: {}", change.detail));
-    let skipped = status.skipped.iter().map(|(what, reason)| format!("{what} is skipped: {reason}"));
-    pending
-        .chain(skipped)
-        .next()
-        .map_or(Ok(()), |what| Err(Error::rejected(what, "see `duramenctl mirror status`")))
 }

@@ -9,7 +9,7 @@ use futures::{StreamExt as _, stream};
 
 use super::Session;
 use super::discovery::View;
-use crate::config::{Patterns, selects_topic};
+use crate::config::selects_topic;
 use crate::kafka::offsets::{self, Bound};
 use crate::{Error, Result};
 
@@ -26,10 +26,8 @@ pub(super) async fn store_baselines(
     if covered == view.status.registration.topics {
         return Ok(failed);
     }
-    let included = Patterns::from(covered.included);
-    let excluded = Patterns::from(covered.excluded);
     let added = selected.iter().filter(|name| {
-        !selects_topic(&included, &excluded, name.as_str())
+        !selects_topic(&covered, name.as_str())
             && !view.topics.contains_key(*name)
             && !view.status.baselines.contains_key(*name)
     });
