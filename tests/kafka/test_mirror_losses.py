@@ -82,9 +82,11 @@ def test_sync_point_does_not_survive_a_repair(kafka, tmp_path, topic):
     with Node(tmp_path, {"archive.segment_age": "10m"}) as node:
         node.ctl("archive", "flush")
         mirror = Mirror(node, kafka.addresses, topic)
-        mirror.once()
-        synced = now()
-        mirror.once()
+        # Unlike `--once`, a running mirror doesn't make the node archive the record.
+        with mirror:
+            mirror.sync()
+            synced = now()
+            mirror.sync()
         node.kill()
         for file in (node.data / "wal").glob("*.wal"):
             file.write_bytes(file.read_bytes().replace(b"corrupted", b"CORRUPTED"))
