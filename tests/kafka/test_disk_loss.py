@@ -299,7 +299,9 @@ def test_lost_description_of_a_mirrored_topic_is_recovered(node, client, topic, 
         node.ctl("archive", "flush")
         if change == "setting":
             writer.configure(topic, {"segment.ms": "70000"})
-            mirror.once()
+            # `--once` would archive the change.
+            with mirror:
+                mirror.sync()
         else:
             mirror.ctl("promote", topic, "--force", "--yes")
     archive_shard(node, shard_of(node, f"{topic}~2"))
