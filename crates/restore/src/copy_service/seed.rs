@@ -57,6 +57,7 @@ pub(super) fn attempt<'a>(
 
 async fn first_state(source: &Store, transferred: &Transferred) -> Result<CopyState, ServiceError> {
     let Transferred { copy, horizon, .. } = transferred;
+    check_no_branch_is_omitted(transferred).await?;
     let mut branches = BTreeMap::new();
     for name in &transferred.branches {
         let branch = Branch::open(copy, name).await?;
@@ -86,6 +87,20 @@ async fn first_state(source: &Store, transferred: &Transferred) -> Result<CopySt
     };
     let source = SourceState { url: source.url().to_string(), error: None };
     Ok(CopyState { written: copy.clock().now(), source, limit, branches, waiting: 0, restores: 0 })
+}
+
+/// A branch that a stale listing of the source has hidden would not be verified, although the copy has its horizon or a part of its objects.
+async fn check_no_branch_is_omitted(transferred: &Transferred) -> Result<(), ServiceError> {
+    let mut known = Branch::list(&transferred.copy).await?;
+    if let Some(horizon) = Floor::newest(&transferred.copy).await? {
+        known.extend(horizon.branches.into_iter().filter_map(|(name, kept)| kept.map(|_| name)));
+    }
+    match known.into_iter().find(|name| !transferred.branches.contains(name)) {
+        Some(name) => Err(ServiceError::Source(Error::Interrupted(format!(
+            "the source doesn't list its branch {name}"
+        )))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the branch's recovery point.
