@@ -116,10 +116,8 @@ def test_missing_object_that_hides_tokens_and_schemas_needs_options(node, folder
         restore(node, "--as-of", time, "--wait", "0s")
     assert branches(node) == ["main"]
     assert restore_to(node, time, "--no-tokens", "--schemas", "none") == VALUES[:lost]
-    # Without its last manifest, the branch just ends earlier.
-    if (folder, lost) != ("manifest", 3):
-        with pytest.raises(CommandError, match="`duramenctl token create`"):
-            node.ctl("token", "accept-restored")
+    with pytest.raises(CommandError, match="`duramenctl token create`"):
+        node.ctl("token", "accept-restored")
 
 
 def play_procedure(node, heading, before, writable_within="50s"):

@@ -255,6 +255,14 @@ impl ClosedTimes {
         Self::search(view, known).await
     }
 
+    /// Like [`Self::of_own_branch`], for one shard. Only that shard's entry in `beyond` is meaningful.
+    pub(crate) async fn of_shard(view: &BranchView, shard: ShardId) -> Result<Self> {
+        let mut known = ClosedTimeSearch::default();
+        let is_whole = true;
+        known.add_shard(view, shard, view.end(shard).await?, is_whole);
+        Self::search(view, known).await
+    }
+
     async fn search(view: &BranchView, mut known: ClosedTimeSearch) -> Result<Self> {
         let anchor = known.closed.values().copied().max().unwrap_or_default();
         for range in key_ranges(view, anchor) {

@@ -77,6 +77,8 @@ pub use store::{
     Probe, ProbeOutcome, RequestCount, Store, StoreOptions, check_ca_bundle, parse_location, without_secrets,
 };
 pub use token_table::last_token_table;
+#[doc(hidden)]
+pub use token_table::token_shard;
 pub use verification_report::{Depth, Finding, Standing, Verdict, VerifiedShard};
 pub use view::{BranchView, Outline, ShardView, ViewCursor, ViewRow, ViewSnapshot};
 

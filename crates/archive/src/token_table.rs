@@ -2,7 +2,7 @@
 
 use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
 use duramen_types::batch::{self, Batch};
-use duramen_types::{Offset, StreamName, TenantName, shard_of};
+use duramen_types::{Offset, ShardId, StreamName, TenantName, shard_of};
 use futures::future::BoxFuture;
 
 use crate::{BranchView, History, HistoryError};
@@ -13,9 +13,8 @@ pub fn last_token_table<'a>(
     view: &'a BranchView,
 ) -> BoxFuture<'a, Result<Option<String>, HistoryError>> {
     Box::pin(async move {
-        let tenant = TenantName::parse(RESERVED_TENANT).expect("reserved names keep the rules");
-        let name = StreamName::parse(ACCESS_STREAM).expect("reserved names keep the rules");
-        let shard = shard_of(&tenant, &name, view.identity().shards);
+        let (tenant, name) = token_stream();
+        let shard = token_shard(view);
         let rows = view.shard(shard).await?;
         let start = view.log(shard).await?.start().end;
         if rows.tip().end == start {
@@ -33,6 +32,18 @@ pub fn last_token_table<'a>(
         let value = first_value(last.batch).map_err(|error| corrupt(error.to_string()))?;
         String::from_utf8(value).map(Some).map_err(|error| corrupt(error.to_string()))
     })
+}
+
+/// The shard that holds the token tables.
+pub fn token_shard(view: &BranchView) -> ShardId {
+    let (tenant, name) = token_stream();
+    shard_of(&tenant, &name, view.identity().shards)
+}
+
+fn token_stream() -> (TenantName, StreamName) {
+    let tenant = TenantName::parse(RESERVED_TENANT).expect("reserved names keep the rules");
+    let name = StreamName::parse(ACCESS_STREAM).expect("reserved names keep the rules");
+    (tenant, name)
 }
 
 fn first_value(batch: bytes::Bytes) -> Result<Vec<u8>, batch::Error> {

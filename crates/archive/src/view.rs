@@ -4,6 +4,7 @@
 //! ancestor's manifest log is read in its current state and clipped at the restore position, so segments that were merged after the branch
 //! was created are used too.
 
+mod lost_end;
 mod outline;
 mod rows;
 

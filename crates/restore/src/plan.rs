@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::point::NextEntry;
 use crate::{Error, Position, Result, Target, clock_jump, expiry, point};
 
-pub(crate) use fallback::{check_readable_to_end, is_claimed_manifest_lost, lost_ends, with_fallback};
+pub(crate) use fallback::{check_readable_to_end, lost_ends, with_fallback};
 
 /// The outcome that the error of a failed plan states.
 pub(crate) const NOTHING_DONE: &str = "Nothing was restored";

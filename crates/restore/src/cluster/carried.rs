@@ -1,9 +1,8 @@
 //! Checks before the commit that the founder can take over the newest tokens and schemas.
 
 use duramen_archive::cluster_restore::{SchemaError, later_schemas};
-use duramen_archive::{BranchView, ClosedTimes, History, last_token_table};
-use duramen_types::access::{ACCESS_STREAM, RESERVED_TENANT};
-use duramen_types::{ShardId, StreamName, TenantName, shard_of};
+use duramen_archive::{BranchView, ClosedTimes, History, last_token_table, token_shard};
+use duramen_types::{ShardId, StreamName, shard_of};
 
 use super::{ClusterError, DEFAULT_SCHEMA_TOPIC};
 use crate::{Error, Plan, Result, plan};
@@ -52,10 +51,7 @@ struct SourceEnd<'a> {
 impl SourceEnd<'_> {
     async fn check_tokens(&self) -> Result<()> {
         last_token_table(&self.history, self.view).await?;
-        let tenant = TenantName::parse(RESERVED_TENANT).expect("reserved names keep the rules");
-        let name = StreamName::parse(ACCESS_STREAM).expect("reserved names keep the rules");
-        let shard = shard_of(&tenant, &name, self.view.identity().shards);
-        plan::lost_ends(self.view, self.closed).await?.remove(&shard).map_or(Ok(()), Err)
+        plan::lost_ends(self.view, self.closed).await?.remove(&token_shard(self.view)).map_or(Ok(()), Err)
     }
 
     async fn count_schemas(

@@ -8,7 +8,7 @@ use duramen_archive::{
     BranchView, ClosedTimes, Floor, ObjectKey, Present, SegmentError, ViewRow, uncommitted,
 };
 use duramen_text::when;
-use duramen_types::{FeatureLevel, HybridTime, ShardId};
+use duramen_types::{HybridTime, ShardId};
 
 use super::plan_without_fallback;
 use crate::expiry::ExpiryRecords;
@@ -48,37 +48,12 @@ pub(super) async fn check_complete(view: &BranchView, closed: &ClosedTimes) -> R
 pub(crate) async fn lost_ends(view: &BranchView, closed: &ClosedTimes) -> Result<BTreeMap<ShardId, Error>> {
     let mut lost = BTreeMap::new();
     for (&shard, later) in &closed.beyond {
-        let number = match view.log(shard).await {
-            Err(error) if error.is_damage() => {
-                lost.insert(shard, error.into());
-                continue;
-            }
-            log => log?.next_number(),
-        };
-        let next = ObjectKey::Manifest { branch: view.branch().name.clone(), shard, number };
-        if is_claimed_manifest_lost(view, shard, &next).await? {
-            let key = next.to_string().into();
-            let later = later.to_string().into();
-            let url = Arc::clone(view.store().url());
-            lost.insert(shard, duramen_archive::Error::MissingManifest { key, later, url }.into());
+        match view.check_end_against(shard, later).await {
+            Err(error) if error.is_damage() => _ = lost.insert(shard, error.into()),
+            checked => checked?,
         }
     }
     Ok(lost)
-}
-
-/// Whether `next`, the manifest after a shard's known end, is lost, given a closed timestamp that refers to later entries.
-///
-/// From release 0.3.0, and so at feature level 2, a node writes a closed timestamp only after the manifests that it refers to.
-pub(crate) async fn is_claimed_manifest_lost(
-    view: &BranchView,
-    shard: ShardId,
-    next: &ObjectKey,
-) -> Result<bool> {
-    if view.highest_level(shard).await? == FeatureLevel::BASE {
-        return Ok(false);
-    }
-    // It may have been committed since the view was read.
-    Ok(view.store().size(next).await.is_err_and(|error| error.is_missing()))
 }
 
 /// Fails if the recovery point is earlier than a sweep has found it. The older closed timestamps are gone, so it may be much earlier.

@@ -5,7 +5,7 @@
 
 use duramen_api::{Code, Error, Result};
 use duramen_archive::cluster_restore::is_restore_name;
-use duramen_archive::{Branch, BranchView, DeletionMarker, History, Store, last_token_table};
+use duramen_archive::{Branch, BranchView, DeletionMarker, History, Store, last_token_table, token_shard};
 use duramen_config::Tokens;
 use duramen_shards::archiving::archive_error;
 use duramen_shards::errors::not_proposed;
@@ -84,7 +84,7 @@ impl Access {
                     .is_some_and(|restore| !restore.tokens)
             {
                 for later in names.iter().take(at + 1).skip(1) {
-                    if newest(&history, later).await?.is_some_and(|table| table.accepted) {
+                    if newest(&history, later, LostEnd::Ignore).await?.is_some_and(|table| table.accepted) {
                         return Ok(false);
                     }
                 }
@@ -167,7 +167,7 @@ impl Access {
             // A parent that was itself restored may not have accepted its own parent's tokens yet.
             for branch in ancestors {
                 others.retain(|other| *other != branch);
-                if let Some(found) = newest(&history, &branch).await? {
+                if let Some(found) = newest(&history, &branch, LostEnd::Fail).await? {
                     table.inherit(&found);
                     if found.accepted {
                         break;
@@ -177,7 +177,7 @@ impl Access {
             // An earlier restore of the same parent may have revoked tokens. Revocations on copy branches don't count.
             others.retain(|other| !Branch::is_copy(other));
             for branch in others {
-                match newest(&history, &branch).await {
+                match newest(&history, &branch, LostEnd::Ignore).await {
                     Err(error) if error.code == Code::Corruption => {
                         tracing::warn!(%branch, %error, "failed to read the token revocations of another branch")
                     }
@@ -241,11 +241,27 @@ async fn predecessors(store: &Store, branch: &Branch) -> duramen_archive::Result
     Ok(names)
 }
 
+/// What to do if a branch has lost its last manifests, which may have held a newer table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LostEnd {
+    /// The older table could revive a revoked token.
+    Fail,
+    /// The caller takes no tokens from the table, and its revocations are better than none.
+    Ignore,
+}
+
 /// The last table that was written on the branch itself. A deleted branch's marker has a copy, which outlives the segments.
-async fn newest(history: &History, branch: &BranchName) -> Result<Option<Table>> {
+async fn newest(history: &History, branch: &BranchName, lost_end: LostEnd) -> Result<Option<Table>> {
     let find = async {
         let view = BranchView::open(history.store(), branch).await?;
-        match last_token_table(history, &view).await {
+        let mut found = last_token_table(history, &view).await;
+        if found.is_ok()
+            && lost_end == LostEnd::Fail
+            && let Err(error) = view.check_end_is_last(token_shard(&view)).await
+        {
+            found = Err(error.into());
+        }
+        match found {
             Err(error) if error.is_damage() => match DeletionMarker::read(history.store(), branch).await? {
                 Some(marker) if history.has_expired(&error).await? || !marker.is_suspended(&view).await? => {
                     Ok(marker.tokens)

@@ -69,7 +69,7 @@ impl ShardWalk<'_> {
                 "missing, although {closed} refers to entries up to index {end} and {segment} exists"
             );
             context.add_finding(key, reason);
-        } else if crate::plan::is_claimed_manifest_lost(self.view, self.shard, &key).await? {
+        } else if self.view.is_claimed_manifest_lost(self.shard, &key).await? {
             context
                 .add_finding(key, format!("missing, although {closed} refers to entries up to index {end}"));
         }
