@@ -13,7 +13,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::survey::Survey;
-use super::{DAY, Options};
+use super::{DAY, HeldBack, Options};
 
 /// The maximum number of reasons in the text report.
 const MAX_SHOWN_REASONS: usize = 10;
@@ -141,6 +141,13 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, None)
+    }
+}
+
+impl Report {
+    /// Writes the text report. `copy_limit` is set if that limit is the reason for a late horizon.
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, copy_limit: Option<&HeldBack>) -> fmt::Result {
         if self.window_seconds == 0 && self.floor == HybridTime::ZERO {
             return f.write_str("no retention window, so every point in time is kept");
         }
@@ -157,6 +164,7 @@ impl fmt::Display for Report {
             let days = self.behind_seconds / DAY.as_secs();
             write!(f, "\n  the horizon is {days} days behind the start of the window; ")?;
             match self.idle_since {
+                _ if copy_limit.is_some() => f.write_str("the copy's limit holds it back")?,
                 Some(time) => write!(
                     f,
                     "the last write was at {}, so check this machine's clock",

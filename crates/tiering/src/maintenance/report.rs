@@ -83,7 +83,7 @@ impl MaintenanceReport {
 
 impl fmt::Display for MaintenanceReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.expiry.fmt(f)?;
+        self.expiry.write(f, self.copy_limit.as_ref())?;
         let Some(merging) = &self.merging else { return Ok(()) };
         let mut line = |label: &str, usage: Usage, noun| {
             write!(
