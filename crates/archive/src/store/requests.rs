@@ -535,7 +535,9 @@ pub(super) fn list(
                     Ok(Some(object)) if last.as_ref().is_none_or(|last| object.location > *last) => {
                         last = Some(object.location.clone());
                         retry_state = store.retry_state();
-                        yield (listed(&store, &object), modified(&object));
+                        if !is_root_marker(&store, &object) {
+                            yield (listed(&store, &object), modified(&object));
+                        }
                         continue;
                     }
                     Ok(Some(object)) => {
@@ -555,6 +557,11 @@ pub(super) fn list(
         }
     };
     Box::pin(stream)
+}
+
+/// Whether this is the empty object with which a store's console has created the archive's folder.
+fn is_root_marker(store: &Store, object: &object_store::ObjectMeta) -> bool {
+    object.size == 0 && object.location == store.inner.prefix
 }
 
 fn listed(store: &Store, object: &object_store::ObjectMeta) -> Listed {
@@ -590,9 +597,10 @@ pub(super) fn children<'a>(store: &'a Store, folder: &'a str) -> BoxFuture<'a, R
         let list =
             || store.counted_attempt(&at, 0, store.objects().list_with_delimiter(Some(&prefix))).boxed();
         let found = store.retry(at.operation, list).await?;
+        let objects = found.objects.iter().filter(|object| !is_root_marker(store, object));
         Ok(Children {
             folders: found.common_prefixes.iter().map(|path| below(store, path)).collect(),
-            objects: found.objects.iter().map(|object| listed(store, object)).collect(),
+            objects: objects.map(|object| listed(store, object)).collect(),
         })
     })
 }

@@ -130,7 +130,8 @@ fn start() -> Result<Option<(Site, Site)>> {
 
 #[test]
 fn second_site_takes_over_after_the_first_site_and_its_key_are_lost() -> Result<()> {
-    let Some((east, west)) = start()? else { return Ok(()) };
+    let create_folder = "aws s3 mb s3://west; aws s3api put-object --bucket west --key log/";
+    let Some((east, west)) = start_with(create_folder)? else { return Ok(()) };
     east.machine.append()?;
     west.wait_for_records(20)?;
     Deadline::after_secs(60).wait(|| {
