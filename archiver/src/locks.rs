@@ -44,7 +44,9 @@ pub async fn run(store: &Store, scope: LockScope, dry_run: bool, json: bool) -> 
     let period = when::format_days(Duration::from_secs(period_seconds));
     let amount = format!("{extended} of {} to {period}, in {mode} mode", counted(objects, "object"));
     crate::print_line(&if dry_run {
-        format!("would extend the locks of {amount}; add --delete to apply")
+        format!(
+            "would extend the locks of {amount}; add --delete to apply. A dry run doesn't test the permission s3:PutObjectRetention"
+        )
     } else {
         format!(
             "extended the locks of {amount}; all objects without a delete marker are locked until at least {:.10}",
