@@ -10,6 +10,7 @@ mod abort_lock;
 mod destination;
 mod error;
 mod fence;
+mod integrity;
 mod replaced;
 mod reports;
 mod seed;

@@ -112,6 +112,10 @@ impl Identity {
                 if store.opens_seed() || StateLog::read(store).await?.state.is_some() {
                     return Ok(Some(pending.identity));
                 }
+                if StateLog::is_lost(store).await? {
+                    let reason = "it is a copy that has lost its state; bring back the older versions of the objects under _copy/";
+                    return Err(AccessProblem::CopyUnfinished.error(store, reason));
+                }
                 "let `duramen-archiver copy --follow` finish its initial transfer"
             }
         };

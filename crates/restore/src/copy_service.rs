@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use duramen_archive::copy::{CopyError, Progress};
 use duramen_archive::second_archive::{CopyPhase, CopyState, StateLog, is_detached};
-use duramen_archive::{Branch, Identity, Store};
+use duramen_archive::{Identity, Store};
 use duramen_types::BranchName;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -57,6 +57,11 @@ pub enum ServiceError {
          --full` on the source, and repair it. Then delete the destination's prefix, or choose an empty one"
     )]
     CorruptSeed { branch: BranchName, key: String, problem: String },
+    #[error(
+        "branch {branch} needs {key}, which is missing or corrupt in the source. Run `duramen-restore verify --full` there, and repair \
+         it. Then run this command again, which resumes the initial transfer"
+    )]
+    IncompleteSeed { branch: BranchName, key: String },
     #[error(
         "the copy has lost pending.json or its state under _copy/, so it can't be restored; bring back their older versions"
     )]
@@ -108,10 +113,8 @@ impl CopyService {
                 match CopyPhase::of(copy).await? {
                     CopyPhase::Attached(_) => break,
                     CopyPhase::Detached => return Err(ServiceError::Detached),
-                    // Every attempt stores a record before its first object. Another attempt would take a finished copy for debris.
-                    CopyPhase::Seeding
-                        if !Branch::list(copy).await?.is_empty() && StateLog::read(copy).await?.last == 0 =>
-                    {
+                    // Another attempt would take a finished copy for debris.
+                    CopyPhase::Seeding if StateLog::is_lost(copy).await? => {
                         return Err(ServiceError::StateLost);
                     }
                     CopyPhase::NoCopy | CopyPhase::Seeding => {

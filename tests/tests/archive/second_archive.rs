@@ -236,6 +236,8 @@ fn horizon_of_a_copy_catches_up_at_once_when_its_source_gets_a_window() -> Resul
     };
     sites.once()?.succeed()?;
     ensure!(expire("west")?.run()?.code == 1);
+    let report = Tool::archiver(&sites.url("west"))?.line("expire").run()?.stdout;
+    ensure!(report.contains("the copy's limit") && !report.contains("clock"), "{report}");
     let horizon = |name| {
         let report: Value = serde_json::from_str(&expire(name)?.run()?.stdout)?;
         report["floor"].as_u64().with_context(|| report.to_string())
@@ -362,6 +364,7 @@ fn copy_that_has_lost_its_state_is_not_taken_for_an_unfinished_one() -> Result<(
     std::fs::remove_dir_all(sites.path("west/_copy"))?;
     let before = sites.files()?;
     sites.once()?.fail(1, &["bring back their older versions"])?;
+    sites.in_copy("list")?.fail(1, &["has lost its state"])?;
     ensure!(sites.files()? == before);
     Ok(())
 }
@@ -404,11 +407,11 @@ fn corrupt_source_is_never_copied_and_the_service_continues_after_its_repair() -
         Ok(std::fs::write(path, bytes)?)
     };
     flip_newest_segment()?;
-    sites.once()?.fail(1, &["segments/"])?;
+    sites.once()?.fail(1, &["segments/", "resumes"])?;
     sites.in_copy("list")?.fail(1, &["copy_unfinished"])?;
     Tool::archiver(&sites.url("west"))?.line("copy --detach --yes").fail(1, &["copy_unfinished"])?;
+    // Object Lock may keep the operator from emptying the destination.
     flip_newest_segment()?;
-    std::fs::remove_dir_all(sites.path("west"))?;
     sites.once()?.succeed()?;
 
     sites.append()?;

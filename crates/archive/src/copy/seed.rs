@@ -63,7 +63,8 @@ impl<'a> Seed<'a> {
                 Err(Error::Exists(_)) => return Ok(None),
                 begun => begun?,
             }
-            self.transfer.run(&Selection::seed(&ends, horizon.as_ref()), &mut CopyReport::default()).await?;
+            let selection = Selection::seed(self.fence.identity.archive, &ends, horizon.as_ref());
+            self.transfer.run(&selection, &mut CopyReport::default()).await?;
             if Floor::newest(source).await? != horizon {
                 continue;
             }

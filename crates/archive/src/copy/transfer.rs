@@ -1,14 +1,14 @@
 //! One pass of a copy: it compares the two listings, and copies the missing objects within bounded memory.
 
-use duramen_types::{BranchName, ShardId};
+use duramen_types::{ArchiveId, BranchName, ShardId};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::fence::ShardEnd;
+use super::integrity::is_corrupt;
 use super::replaced::Replaced;
-
 use super::{CopyError, CopyReport, Progress, Result, Stage};
 use crate::paths::{self, DocumentKey};
 use crate::relocation::Relocation;
@@ -47,8 +47,11 @@ enum Scope<'a> {
     Everything,
     /// Leaves out the kinds that a fenced node may still write.
     Required,
-    /// The history up to the ends, as this horizon arranges it.
-    Seed(Option<&'a Floor>),
+    /// The history up to the ends, as this horizon arranges it. Leaves out corrupt segments and snapshots.
+    Seed {
+        archive: ArchiveId,
+        horizon: Option<&'a Floor>,
+    },
 }
 
 impl<'a> Selection<'a> {
@@ -62,8 +65,8 @@ impl<'a> Selection<'a> {
     }
 
     /// The objects with which a second archive begins. `horizon` must have been read before `ends`.
-    pub(super) fn seed(ends: &'a [ShardEnd], horizon: Option<&'a Floor>) -> Self {
-        Self { ends, stage: Stage::Live, scope: Scope::Seed(horizon) }
+    pub(super) fn seed(archive: ArchiveId, ends: &'a [ShardEnd], horizon: Option<&'a Floor>) -> Self {
+        Self { ends, stage: Stage::Live, scope: Scope::Seed { archive, horizon } }
     }
 
     fn end_of(&self, branch: &BranchName, shard: ShardId) -> Option<&ShardEnd> {
@@ -111,7 +114,7 @@ impl<'a> Selection<'a> {
     }
 
     fn includes(&self, object: &Listed) -> bool {
-        if let Scope::Seed(horizon) = self.scope {
+        if let Scope::Seed { horizon, .. } = self.scope {
             return self.seed_includes(object, horizon);
         }
         match (&object.key, DocumentKey::parse(&object.path)) {
@@ -206,8 +209,9 @@ impl Transfer<'_> {
             objects.get(MAX_PLANNED_OBJECTS - 1).map(|last| self.missing(selection, Some(last.path.clone())));
         let budget = Semaphore::new(MAX_BYTES_IN_FLIGHT as usize);
         let objects = stream::iter(objects).map(Ok).chain(stream::iter(rest).flatten());
-        let mut copies =
-            objects.map_ok(|object| self.copy(object, &budget)).try_buffer_unordered(MAX_CONCURRENT_OBJECTS);
+        let mut copies = objects
+            .map_ok(|object| self.copy(object, selection, &budget))
+            .try_buffer_unordered(MAX_CONCURRENT_OBJECTS);
         while let Some(copied) = copies.try_next().await? {
             if let Some(bytes) = copied {
                 report.copied.add(bytes);
@@ -279,36 +283,44 @@ impl Transfer<'_> {
     }
 
     /// Returns the object's size, or `None` if it was skipped.
-    async fn copy(&self, object: Listed, budget: &Semaphore) -> Result<Option<u64>> {
+    async fn copy(
+        &self,
+        object: Listed,
+        selection: &Selection<'_>,
+        budget: &Semaphore,
+    ) -> Result<Option<u64>> {
         if is_foreign(&object) {
             return Ok(None);
         }
         let _memory = budget.acquire_many(object.bytes.min(MAX_BYTES_IN_FLIGHT.into()) as u32).await;
-        let bytes =
-            match (self.source.get_at(&object.path, object.bytes.min(MAX_PUT_BYTES)).await, &object.key) {
-                // It has expired, or was swept or released since the listing.
-                (
-                    Err(Error::Missing(_)),
-                    Some(
-                        ObjectKey::Segment { .. }
-                        | ObjectKey::Snapshot { .. }
-                        | ObjectKey::Manifest { .. }
-                        | ObjectKey::Checkpoint { .. }
-                        | ObjectKey::Page { .. }
-                        | ObjectKey::Closed { .. }
-                        | ObjectKey::Hold { .. },
-                    ),
-                ) => {
-                    return Ok(None);
-                }
-                // A concurrent run has fenced the shard.
-                (Ok(bytes), Some(ObjectKey::Manifest { .. }))
-                    if Relocation::from_marker(&bytes).is_some() =>
-                {
-                    return Ok(None);
-                }
-                (read, _) => read?,
-            };
+        let read = self.source.get_at(&object.path, object.bytes.min(MAX_PUT_BYTES)).await;
+        if let (Scope::Seed { archive, .. }, Some(key)) = (selection.scope, &object.key)
+            && is_corrupt(archive, key, &read).await
+        {
+            return Ok(None);
+        }
+        let bytes = match (read, &object.key) {
+            // It has expired, or was swept or released since the listing.
+            (
+                Err(Error::Missing(_)),
+                Some(
+                    ObjectKey::Segment { .. }
+                    | ObjectKey::Snapshot { .. }
+                    | ObjectKey::Manifest { .. }
+                    | ObjectKey::Checkpoint { .. }
+                    | ObjectKey::Page { .. }
+                    | ObjectKey::Closed { .. }
+                    | ObjectKey::Hold { .. },
+                ),
+            ) => {
+                return Ok(None);
+            }
+            // A concurrent run has fenced the shard.
+            (Ok(bytes), Some(ObjectKey::Manifest { .. })) if Relocation::from_marker(&bytes).is_some() => {
+                return Ok(None);
+            }
+            (read, _) => read?,
+        };
         match self.destination.create_at(&object.path, bytes.into()).await {
             Err(Error::Exists(_)) => return Err(CopyError::Conflict { path: object.path }),
             written => written?,

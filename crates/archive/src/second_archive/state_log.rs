@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::CopyState;
 use crate::document::Document;
 use crate::paths::{COPY_STATES, DocumentKey};
-use crate::{FormatError, MAX_PUT_BYTES, Result, Store};
+use crate::{Branch, FormatError, MAX_PUT_BYTES, Result, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-copy-state", oldest: 1, version: 1 };
 
@@ -62,6 +62,11 @@ impl StateLog {
             }
         }
         corruption.map_or(Ok(Self { last, state: None }), Err)
+    }
+
+    /// Whether a copy has branches but no record. Every attempt at the initial transfer stores a record before its first object.
+    pub async fn is_lost(store: &Store) -> Result<bool> {
+        Ok(!Branch::list(store).await?.is_empty() && numbers(store).await?.is_empty())
     }
 
     /// Returns a state that was written by `time`, or else the first one. It is the newest such state, unless records are corrupt or the

@@ -293,6 +293,15 @@ impl SegmentIndex {
         Ok(rows)
     }
 
+    /// Whether every checksum matches in `object`, from which this index was loaded. Decompresses nothing.
+    pub(crate) fn matches(&self, object: &Bytes) -> bool {
+        let blocks = self.blocks.iter().map(|block| &block.part);
+        let entries = self.entry_pages.iter().map(|page| &page.part);
+        let mut parts = blocks.chain(entries).chain(self.stream_pages.iter().map(|page| &page.part));
+        object.starts_with(&LEAD[..])
+            && parts.all(|part| slice(object, 0, &part.range()).is_some_and(|stored| part.matches(&stored)))
+    }
+
     pub(super) fn block_entries(&self) -> &[BlockEntry] {
         &self.blocks
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use duramen_archive::copy::{Progress, Seed, Transferred};
 use duramen_archive::second_archive::{BranchState, CopyState, Limit, LimitCause, SourceState, StateLog};
-use duramen_archive::{Branch, BranchView, Depth, Error as ArchiveError, Floor, Store};
+use duramen_archive::{Branch, BranchView, Depth, Error as ArchiveError, Floor, ObjectKey, Store};
 use duramen_types::{BranchName, HybridTime};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
@@ -117,17 +117,15 @@ async fn check(copy: &Store, branch: &BranchName, horizon: Option<&Floor>) -> Re
     let options =
         VerifyOptions { record: false, parallelism: VERIFIED_SHARDS, ..VerifyOptions::new(Depth::Full) };
     let report = verify(copy, branch, &options).await.map_err(ServiceError::Copy)?;
-    match report
-        .verdict
-        .findings
-        .into_iter()
-        .find(|finding| horizon.is_none_or(|horizon| !horizon.lost.contains(&finding.key)))
+    let is_accepted = |key: &String| horizon.is_some_and(|horizon| horizon.lost.contains(key));
+    let Some(finding) = report.verdict.findings.into_iter().find(|finding| !is_accepted(&finding.key)) else {
+        return Ok(());
+    };
+    let branch = branch.clone();
+    if let Some(key) = ObjectKey::parse(&finding.key)
+        && copy.size(&key).await.is_err_and(|error| error.is_missing())
     {
-        Some(finding) => Err(ServiceError::CorruptSeed {
-            branch: branch.clone(),
-            key: finding.key,
-            problem: finding.problem,
-        }),
-        None => Ok(()),
+        return Err(ServiceError::IncompleteSeed { branch, key: finding.key });
     }
+    Err(ServiceError::CorruptSeed { branch, key: finding.key, problem: finding.problem })
 }

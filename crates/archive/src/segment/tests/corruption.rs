@@ -48,6 +48,18 @@ fn every_bit_flip_of_a_segment_is_an_error() {
     }
 }
 
+#[test]
+fn checksums_alone_reveal_a_flip_in_any_byte() {
+    let matches = |bytes: Bytes| open(bytes.clone()).is_ok_and(|reader| reader.index().matches(&bytes));
+    let good = small();
+    assert!(matches(good.clone()));
+    for at in 0..good.len() {
+        let mut bad = good.to_vec();
+        bad[at] ^= 1 << (at % 8);
+        assert!(!matches(bad.into()), "byte {at}");
+    }
+}
+
 /// A source that corrupts the byte at `at` the first time that it is read.
 #[derive(Debug)]
 struct CorruptOnceSource {
