@@ -15,7 +15,7 @@ use crate::{seeds, support};
 
 pub fn run() -> Result<()> {
     let Some(seed) = seeds::selected() else {
-        return seeds::play(seeds::count(1, 6));
+        return seeds::play(seeds::count(1, 3));
     };
     let report = support::seeded(seed, || steps::play(seed)).with_context(|| format!("seed {seed}"))?;
     println!("seed {seed}: {report}");

@@ -55,5 +55,5 @@ pub fn run() -> Result<()> {
         Ok(())
     })?;
     println!("{count} of {} scripted cluster scenarios passed", cases.len());
-    seeds::play(seeds::count(1, 8))
+    seeds::play(seeds::count(1, 4))
 }

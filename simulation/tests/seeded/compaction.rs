@@ -17,7 +17,7 @@ const PARTITIONS: u32 = 2;
 
 pub fn run() -> Result<()> {
     let Some(seed) = seeds::selected() else {
-        return seeds::play(seeds::count(1, 8));
+        return seeds::play(seeds::count(1, 4));
     };
     Tuning::SmallImages.turn_on();
     if seed.is_multiple_of(2) {

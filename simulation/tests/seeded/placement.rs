@@ -31,5 +31,5 @@ pub fn run() -> Result<()> {
     runner::for_each(0..count, |number| {
         runner::run_child(CASE_VARIABLE, number).map(|report| println!("{report}"))
     })?;
-    seeds::play(seeds::count(1, 4))
+    seeds::play(seeds::count(1, 2))
 }

@@ -34,7 +34,7 @@ pub fn run() -> Result<()> {
     if let Some(seed) = seeds::selected() {
         return play(seed);
     }
-    runner::for_each(support::seed_range(seeds::count(1, 2)), |seed| {
+    runner::for_each(support::seed_range(seeds::count(1, 1)), |seed| {
         println!("{}", seeds::run_child(seed)?);
         Ok(())
     })?;

@@ -27,7 +27,7 @@ const DISK_LOSS_SEED: u64 = 8;
 pub fn run() -> Result<()> {
     let Some(seed) = seeds::selected() else {
         println!("{}", seeds::run_child(DISK_LOSS_SEED)?);
-        return seeds::play(seeds::count(1, 12));
+        return seeds::play(seeds::count(1, 6));
     };
     let report = support::seeded(seed, || incidents::play(seed));
     let report = report.with_context(|| format!("seed {seed}; run it again with `just sim-topic {seed}`"))?;

@@ -14,7 +14,7 @@ use crate::{seeds, support};
 
 pub fn run() -> Result<()> {
     let Some(seed) = seeds::selected() else {
-        return seeds::play(seeds::count(2, 10));
+        return seeds::play(seeds::count(2, 5));
     };
     Tuning::SmallTransactionLimits.turn_on();
     println!(

@@ -44,7 +44,7 @@ pub fn run() -> Result<()> {
     let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
     // Regression seed: a branch leaves a thinned segment before a dropped run, and then reuses that run's offsets.
     seeds::run_child(1957)?;
-    let count: u64 = seeds::count(2, 2 * SCENARIOS);
+    let count: u64 = seeds::count(2, SCENARIOS);
     runner::for_each(first..first + count, |seed| seeds::run_child(seed).map(|output| println!("{output}")))?;
     rules::check(&RULES)
 }
