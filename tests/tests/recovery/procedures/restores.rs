@@ -46,7 +46,10 @@ fn import_and_undelete_show_that_the_archive_lacks_records() -> Result<()> {
     let machine = with_purged_records()?;
     let before = now();
     machine.run("duramenctl stream delete orders; duramenctl archive snapshot; systemctl stop duramen")?;
-    machine.run("rm archive/main/shard-0001/segments/00000000000000000000-*; systemctl start duramen")?;
+    // The replica's segments have the records, but the first one may have only the entries before them.
+    machine.run(
+        "(cd replica; ls main/shard-0001/segments/*) | (cd archive; xargs rm); systemctl start duramen",
+    )?;
     let outcome =
         machine.try_run(&format!("BEFORE={before}\n{}", commands(PAGE, "Import the old records")?))?;
     ensure!(outcome.code != 0 && outcome.last_command.contains("--as-of"), "{outcome:?}");
