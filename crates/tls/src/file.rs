@@ -110,6 +110,11 @@ impl KeyFile {
     }
 }
 
+/// The first encrypted PKCS#8 key of a PEM file.
+pub fn encrypted_key(bytes: &[u8]) -> Option<Vec<u8>> {
+    pem::blocks(bytes).ok()?.iter().find(|block| block.label == "ENCRYPTED PRIVATE KEY")?.decode().ok()
+}
+
 fn certificate(der: &[u8]) -> Option<CertificateDer<'static>> {
     // This is the most lenient parser in rustls. It accepts X.509 version 1, which old root certificates use.
     RootCertStore::empty().add(der.into()).ok().map(|()| der.to_vec().into())

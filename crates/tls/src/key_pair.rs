@@ -40,6 +40,30 @@ pub fn pair_key(
     Ok(key)
 }
 
+/// Like [`pair_key`], for a client. Its certificate may have X.509 version 1, because only the server has to verify that.
+pub fn client_identity(
+    mut chain: Vec<CertificateDer<'static>>,
+    key: &PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, KeyPairError> {
+    let load = |key| crate::crypto_provider().key_provider.load_private_key(key);
+    let signer = match pair_key(&mut chain, key) {
+        Err(KeyPairError::Version1) => {
+            let certificate = crate::certificate_fields(&chain[0])?;
+            if let Some(key_type) = unsupported_key_type(&certificate) {
+                return Err(KeyPairError::KeyType(key_type));
+            }
+            let public = certificate.tbs_certificate().subject_public_key_info().to_der()?;
+            let forms = [key.clone_key()].into_iter().chain(with_public_key(key, &certificate));
+            let mut signers = forms.filter_map(|key| load(key).ok());
+            signers
+                .find(|signer| signer.public_key().is_some_and(|own| *own == *public))
+                .ok_or(KeyPairError::WrongKey)?
+        }
+        key => load(key?).map_err(KeyPairError::Rejected)?,
+    };
+    Ok(CertifiedKey::new(chain, signer))
+}
+
 /// Returns the key in a form that rustls accepts, if it belongs to the certificate.
 fn pair(
     der: &CertificateDer<'static>,
