@@ -27,7 +27,6 @@ mod local_node;
 mod mirror;
 mod output;
 mod placement;
-mod progress;
 mod read;
 #[cfg(test)]
 mod released_client_api;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use duramen_client::{Client, when};
 use duramen_mirror::{Config, Error, Event, Mirror};
+use duramen_text::progress::CountDisplay;
 use duramen_types::mirror::MirrorName;
 use duramen_types::{Clock as _, StreamName, SystemClock, counted};
 use serde_json::json;
@@ -18,7 +19,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::MirrorCommand;
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::progress::Progress;
 use crate::{connect, output};
 
 type Result<T = ()> = std::result::Result<T, CommandError>;
@@ -57,7 +57,9 @@ pub async fn run(command: &MirrorCommand, to: &Connection) -> Result {
 /// The mirror's name from an argument, which is either that name or a configuration file that has it.
 fn name_of(argument: &str) -> Result<MirrorName> {
     match MirrorName::parse(argument) {
-        Ok(name) if !argument.ends_with(".toml") => Ok(name),
+        // A mirror may have such a name too.
+        Ok(name) if argument.ends_with(".properties") && !Path::new(argument).exists() => Ok(name),
+        Ok(name) if !argument.ends_with(".toml") && !argument.ends_with(".properties") => Ok(name),
         _ => Ok(Config::read(Path::new(argument))?.name()?.clone()),
     }
 }
@@ -151,7 +153,7 @@ async fn check(config: &Config, is_full: bool, to: &Connection) -> Result {
     if !to.as_json {
         eprintln!("waiting up to two minutes for the mirror's next sync point");
     }
-    let progress = Progress::new("compared", "partitions", to.as_json);
+    let progress = CountDisplay::new("compared", "partitions", to.as_json);
     let report = duramen_mirror::check(&connect(to).await?, config, is_full, &|done, total| {
         progress.show(done as u64, total as u64)
     })

@@ -7,6 +7,7 @@ mod undo;
 use duramen_client::{
     Client, ErrorCode, RestoreOptions, StreamRestore, TenantRestore, TenantRestoreOptions, when,
 };
+use duramen_text::progress::CountDisplay;
 use duramen_types::{HybridTime, RestoreMode, RestoreState, StreamName, counted};
 
 pub use self::counts::Counts;
@@ -17,7 +18,6 @@ use crate::cli::{RestoreArgs, StreamRestoreArgs, TenantRestoreArgs};
 use crate::confirm::confirm;
 use crate::connection::Connection;
 use crate::error::CommandError;
-use crate::progress::Progress;
 use crate::{output, read, request};
 
 type Result<T = ()> = std::result::Result<T, CommandError>;
@@ -212,7 +212,7 @@ async fn target_time(client: &Client, args: &RestoreArgs, to: &Connection) -> Re
 
 /// Shows the progress until no restore is running, and updates each restore.
 async fn wait(client: &Client, restores: Vec<&mut StreamRestore>, to: &Connection) -> Result {
-    let progress = Progress::new("copied", "offsets", to.as_json);
+    let progress = CountDisplay::new("copied", "offsets", to.as_json);
     let total = restores.iter().map(|restore| restore.offsets.end.since(restore.offsets.start)).sum();
     let mut completed = 0;
     let advice = format!(

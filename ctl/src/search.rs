@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duramen_client::{Client, ErrorCode, FoundRecord, SearchOptions, SearchPage, when};
+use duramen_text::progress::CountDisplay;
 use duramen_types::{StreamName, counted};
 use serde_json::json;
 
@@ -10,7 +11,6 @@ use crate::catalog::{as_of_just_before, suggested};
 use crate::cli::{ReadFormat, SearchArgs};
 use crate::connection::Connection;
 use crate::error::{CommandError, OLD_NODE_ADVICE};
-use crate::progress::Progress;
 use crate::read::{SLOW_READ_REASONS, choose_format, print_found};
 use crate::transaction::HeldRecords;
 use crate::wait::{AwaitedResponse, ResponseWaiter};
@@ -114,7 +114,7 @@ impl Search<'_> {
         format: ReadFormat,
         waiter: &ResponseWaiter,
     ) -> Result<(), CommandError> {
-        let progress = Progress::new("searched", "records", self.to.as_json);
+        let progress = CountDisplay::new("searched", "records", self.to.as_json);
         let mut is_first_page = true;
         loop {
             self.options.limit = self.args.limit.and_then(|limit| u32::try_from(limit - self.matches).ok());

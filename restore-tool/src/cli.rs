@@ -8,6 +8,7 @@ mod commands;
 mod drill;
 mod export;
 mod help;
+mod kafka;
 mod print;
 mod progress;
 mod prompt;
@@ -49,7 +50,7 @@ pub(crate) enum CommandError {
     Restore(Error),
     /// An exit code and a message.
     Other(u8, String),
-    /// A cluster restore is committed, and its cluster is not writable yet.
+    /// A restore has had an effect, and is not complete yet.
     Unfinished(String),
     /// `--branch` was not given, and the archive has several candidate branches; nothing was done.
     AmbiguousBranch(Box<Meant>, BranchSource),
@@ -153,17 +154,21 @@ impl CommandError {
             Self::Unfinished(_) => EXIT_FAILED,
             Self::AmbiguousBranch(..) => EXIT_USAGE,
             Self::ClockJump(..) => EXIT_NOT_COVERED,
-            Self::Restore(error) if error.is_damage() => EXIT_CORRUPT,
-            Self::Restore(error) if error.is_not_covered() => EXIT_NOT_COVERED,
-            Self::Restore(error) if error.is_not_found() => EXIT_NOT_FOUND,
-            Self::Restore(
-                Error::Position { .. }
-                | Error::NotAKey { .. }
-                | Error::Archive(duramen_archive::Error::Config { .. }),
-            ) => EXIT_USAGE,
-            Self::Restore(error) if error.is_retryable() => EXIT_TRY_AGAIN,
-            Self::Restore(_) => EXIT_FAILED,
+            Self::Restore(error) => exit_code(error),
         }
+    }
+}
+
+fn exit_code(error: &Error) -> u8 {
+    match error {
+        _ if error.is_damage() => EXIT_CORRUPT,
+        _ if error.is_not_covered() => EXIT_NOT_COVERED,
+        _ if error.is_not_found() => EXIT_NOT_FOUND,
+        Error::Position { .. }
+        | Error::NotAKey { .. }
+        | Error::Archive(duramen_archive::Error::Config { .. }) => EXIT_USAGE,
+        _ if error.is_retryable() => EXIT_TRY_AGAIN,
+        _ => EXIT_FAILED,
     }
 }
 

@@ -15,12 +15,14 @@ use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use duramen_archive::cluster_restore::Rehearsal;
 use duramen_config::tls::Certificate;
 use duramen_types::access::{redacted, redacted_archive};
+use futures::future::OptionFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::{JoinError, JoinSet};
 
 use self::doctor::DoctorArgs;
 use crate::config::{self, Layers, Loaded, Problem, Problems, Source};
 use crate::demo::DemoArgs;
+use crate::mirror::{self, MirrorThread};
 use crate::reload::Reloader;
 use crate::server::{self, Listeners};
 use crate::telemetry::{self, LogLevel};
@@ -110,6 +112,9 @@ struct ServeArgs {
     /// Comma-separated peer addresses of all nodes in the cluster; use the same list on every node (cluster.join)
     #[arg(long, value_name = "ADDRESSES")]
     join: Option<String>,
+    /// Kafka cluster to back up, as a client.properties file or a mirror's TOML file
+    #[arg(long, value_name = "FILE")]
+    mirror: Option<PathBuf>,
     /// Allow listening on non-loopback addresses without TLS and authentication (listen.allow_insecure)
     #[arg(long)]
     allow_insecure_listen: bool,
@@ -198,6 +203,14 @@ fn serve(args: &ServeArgs) -> ExitCode {
         Ok(loaded) => loaded,
         Err(code) => return code,
     };
+    let mirror =
+        match args.mirror.as_deref().map(|file| mirror::read_config(file, &loaded.config)).transpose() {
+            Ok(mirror) => mirror,
+            Err(error) => {
+                telemetry::print_error(&format!("--mirror: {error}; nothing was started"));
+                return ExitCode::from(EXIT_USAGE);
+            }
+        };
     if args.validate {
         for unread in &loaded.unread {
             let instead =
@@ -234,7 +247,7 @@ fn serve(args: &ServeArgs) -> ExitCode {
     }
     // SIGHUP calls this. Only the file can have changed, because the flags and the environment are fixed at startup.
     let reread = || layers(args, std::env::vars_os()).and_then(|layers| Loaded::from_layers(&layers));
-    finish(start(loaded, rehearsal, &reread))
+    finish(start(loaded, rehearsal, mirror, &reread))
 }
 
 fn read_rehearsal() -> anyhow::Result<Rehearsal> {
@@ -333,6 +346,7 @@ fn layers(
 fn start(
     loaded: Loaded,
     rehearsal: Option<Rehearsal>,
+    mirror: Option<duramen_mirror::Config>,
     reread: &dyn Fn() -> Result<Loaded, Problems>,
 ) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -344,7 +358,7 @@ fn start(
         telemetry::start(&loaded.config).context("telemetry")?
     };
     server::raise_limit();
-    let ended = runtime.block_on(run_node(loaded, rehearsal, started.level, reread));
+    let ended = runtime.block_on(run_node(loaded, rehearsal, mirror, started.level, reread));
     if let Some(traces) = started.traces {
         traces.finish();
     }
@@ -399,6 +413,7 @@ fn report_ignored_data_variable(loaded: &Loaded) {
 async fn run_node(
     loaded: Loaded,
     rehearsal: Option<Rehearsal>,
+    mirror: Option<duramen_mirror::Config>,
     level: LogLevel,
     reread: &dyn Fn() -> Result<Loaded, Problems>,
 ) -> anyhow::Result<ExitReason> {
@@ -457,6 +472,8 @@ async fn run_node(
              new data directory, use --branch or archive.branch"
         );
     }
+    let mirror = mirror.map(|config| MirrorThread::spawn(config, serving.in_process()));
+    let mut mirror = mirror.transpose().context("cannot start the mirror")?;
     service_manager::ready();
     let mut reporters = JoinSet::new();
     reporters.spawn(service_manager::watchdog(node.clone()));
@@ -479,6 +496,7 @@ async fn run_node(
         _ = terminate.recv() => ExitReason::Stopped,
         _ = interrupt.recv() => ExitReason::Stopped,
         error = serving.failed() => return Err(error).context("a listener task has failed"),
+        Some(error) = OptionFuture::from(mirror.as_mut().map(MirrorThread::failed)) => return Err(error).context("the mirror has failed"),
         error = first_panic(&mut reporters) => return Err(error).context("a background task has failed"),
         // The node can no longer keep its guarantees. Recovery after a restart determines what the disk holds.
         failure = node.failed() => if node.is_replaced() {
@@ -499,6 +517,7 @@ async fn run_node(
     let timeout = node.shutdown_timeout(config.shutdown.timeout);
     tracing::info!(?timeout, "stopping");
     let stop = async {
+        OptionFuture::from(mirror.map(MirrorThread::stop)).await;
         if !serving.drain(timeout).await {
             tracing::warn!("in-flight requests were cancelled after shutdown.timeout");
         }

@@ -7,6 +7,7 @@ pub mod cli;
 mod cloudwatch;
 mod demo;
 mod doctor;
+mod mirror;
 mod peer_check;
 mod reload;
 mod service_manager;

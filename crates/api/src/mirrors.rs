@@ -13,6 +13,9 @@ pub struct MirrorList {
     pub time: HybridTime,
     /// The time to which the cluster was last restored or repaired, or zero.
     pub history_start: HybridTime,
+    /// Whether the feature level gives each topic its own sync point.
+    #[doc(hidden)]
+    pub has_topic_sync_points: bool,
 }
 
 /// What the archive has of one mirror.

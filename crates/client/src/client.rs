@@ -17,7 +17,7 @@ use crate::connections::{CallSlot, Connections};
 use crate::credentials::Credentials;
 use crate::error::{Error, chain};
 use crate::leaders::Leaders;
-use crate::nodes::Nodes;
+use crate::nodes::{InProcess, Nodes};
 use crate::producers::Producers;
 use crate::proxy::Proxy;
 use crate::retry::{self, Effect};
@@ -114,6 +114,31 @@ impl Client {
                 None => error.to_string(),
             },
         })?;
+        Ok(Self::new(url, credentials, options, nodes, channel))
+    }
+
+    /// A client of a node in the same process, to which `connect` opens a connection. It must be called on a Tokio runtime.
+    #[doc(hidden)]
+    pub fn in_process(
+        connect: impl Fn() -> tokio::io::DuplexStream + Send + Sync + 'static,
+    ) -> Result<Self, Error> {
+        const URL: &str = "http://localhost";
+        let credentials = Credentials::default();
+        let options = ConnectOptions::default();
+        let url = Uri::from_static(URL);
+        let mut nodes = Nodes::new(endpoint(&url, &options), &[url], &credentials, options.connect_timeout)?;
+        nodes.in_process = Some(InProcess(Arc::new(connect)));
+        let channel = nodes.connect_lazy();
+        Ok(Self::new(URL, &credentials, options, nodes, channel))
+    }
+
+    fn new(
+        url: &str,
+        credentials: &Credentials,
+        options: ConnectOptions,
+        nodes: Nodes,
+        channel: Channel,
+    ) -> Self {
         let leaders = Leaders::among(&nodes);
         let connections = Connections::new(nodes, channel);
         let shared = Shared {
@@ -129,7 +154,7 @@ impl Client {
             seen: AtomicU64::new(0),
         };
         let tenant = TenantName::parse("default").expect("the default tenant's name is valid");
-        Ok(Self { tenant, shared: Arc::new(shared) })
+        Self { tenant, shared: Arc::new(shared) }
     }
 
     /// Returns a client for another tenant that shares this client's connection.

@@ -5,7 +5,9 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use duramen_proto::v1;
-use duramen_types::mirror::{CopiedBatches, MirrorName, MirrorOp, MirrorStatus, Step, TopicCopy};
+use duramen_types::mirror::{
+    CopiedBatches, CycleStatus, MirrorName, MirrorOp, MirrorStatus, Step, TopicCopy,
+};
 use duramen_types::{DecodeError, HybridTime, Reader, StreamName, Writer};
 
 use crate::retry::Effect;
@@ -19,6 +21,8 @@ pub struct MirrorList {
     pub time: HybridTime,
     /// The time to which the cluster was last restored or repaired, or zero.
     pub history_start: HybridTime,
+    /// Whether the feature level gives each topic its own sync point.
+    pub has_topic_sync_points: bool,
 }
 
 /// What the archive has of a tenant's mirrors.
@@ -74,8 +78,17 @@ impl Client {
                 log.describe_mirrors(request).await
             })
             .await?;
+        let mut reader = Reader::new("response", &list.mirrors);
+        let mut mirrors = decode_named(CALL, &mut reader, MirrorStatus::decode)?;
+        let has_topic_sync_points = reader.remaining() > 0;
+        if has_topic_sync_points {
+            for (name, cycles) in decode_named(CALL, &mut reader, CycleStatus::decode)? {
+                mirrors.entry(name).and_modify(|status| status.cycles = cycles);
+            }
+        }
         Ok(MirrorList {
-            mirrors: decode_named(CALL, &list.mirrors, MirrorStatus::decode)?,
+            mirrors,
+            has_topic_sync_points,
             time: HybridTime::from_micros(list.time),
             history_start: HybridTime::from_micros(list.history_start),
         })
@@ -91,6 +104,8 @@ impl Client {
     }
 
     /// Describes the partitions and cursors of any one topic. Returns `None` if the topic doesn't exist.
+    ///
+    /// The past of a mirrored topic has the group offsets that are safe to restore. They are older if another topic was behind.
     pub async fn topic_copy(
         &self,
         topic: &StreamName,
@@ -112,7 +127,7 @@ impl Client {
         let found = self.call(CALL, Effect::None, request, |mut log, request| async move {
             log.describe_topic_copies(request).await
         });
-        decode_named(CALL, &found.await?.topics, TopicCopy::decode)
+        decode_named(CALL, &mut Reader::new("response", &found.await?.topics), TopicCopy::decode)
     }
 
     /// Commits a step, for the process that has this generation or else for an operator.
@@ -174,9 +189,9 @@ impl Client {
 
 fn decode_named<K: Ord + FromStr<Err: Display>, V>(
     call: &'static str,
-    bytes: &[u8],
+    reader: &mut Reader<'_>,
     decode: fn(&mut Reader<'_>) -> Result<V, DecodeError>,
 ) -> Result<BTreeMap<K, V>, Error> {
-    let items = Reader::new("response", bytes).sorted(|reader| Ok((reader.parsed()?, decode(reader)?)));
+    let items = reader.sorted(|reader| Ok((reader.parsed()?, decode(reader)?)));
     items.map_err(|error| Error::protocol(call, Effect::None, error.to_string()))
 }

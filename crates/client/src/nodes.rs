@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
+use tokio::io::DuplexStream;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -22,6 +23,23 @@ const MIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type ConnectResult = io::Result<TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>>;
 
+/// Opens a connection in memory to a node in the same process.
+#[derive(Clone)]
+pub(crate) struct InProcess(pub(crate) Arc<dyn Fn() -> DuplexStream + Send + Sync>);
+
+impl std::fmt::Debug for InProcess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("InProcess")
+    }
+}
+
+impl InProcess {
+    fn channel(self, endpoint: &Endpoint) -> Channel {
+        let connect = move |_| std::future::ready(io::Result::Ok(TokioIo::new((self.0)())));
+        endpoint.connect_with_connector_lazy(tower::service_fn(connect))
+    }
+}
+
 /// A connector that tries each node in turn.
 #[derive(Debug, Clone)]
 pub(crate) struct Nodes {
@@ -31,6 +49,8 @@ pub(crate) struct Nodes {
     /// The index of the node to try first. It advances after each connection, because the previous node may have caused the reconnect.
     next: Arc<AtomicUsize>,
     node_timeout: Duration,
+    /// It replaces the hosts.
+    pub(crate) in_process: Option<InProcess>,
 }
 
 #[derive(Debug, Clone)]
@@ -80,7 +100,7 @@ impl Nodes {
                 .http2_keep_alive_interval(node_timeout / 2)
                 .keep_alive_timeout(node_timeout);
         }
-        Ok(Self { endpoint, hosts, is_multi_node, next: Arc::default(), node_timeout })
+        Ok(Self { endpoint, hosts, is_multi_node, next: Arc::default(), node_timeout, in_process: None })
     }
 
     pub(crate) const fn is_multi_node(&self) -> bool {
@@ -120,6 +140,9 @@ impl Nodes {
     }
 
     pub(crate) fn connect_lazy(&self) -> Channel {
+        if let Some(node) = self.in_process.clone() {
+            return node.channel(&self.endpoint);
+        }
         if self.is_simple() {
             return self.endpoint.connect_lazy();
         }

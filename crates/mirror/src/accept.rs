@@ -1,13 +1,15 @@
 //! Applies a topic's pending changes to its copy. It needs neither the source nor a running mirror.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use duramen_client::{ReadFrom, ReadOptions};
 use duramen_types::mirror::{
     Baseline, ChangeKind, PartitionSync, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
 };
 use duramen_types::{HybridTime, StreamName};
 
-use crate::{Error, Mirror, Result, baseline};
+use crate::config::is_purged_by_streams;
+use crate::{Error, Mirror, Result, TopicPattern, baseline};
 
 /// The changes that were pending when it was planned. Later ones stay pending, or are raised again.
 #[derive(Debug)]
@@ -19,6 +21,7 @@ pub struct Acceptance {
     /// An interrupted acceptance may have deleted it already.
     copy: Option<TopicCopy>,
     baseline: Baseline,
+    has_topic_sync_points: bool,
 }
 
 impl Acceptance {
@@ -45,7 +48,59 @@ impl Acceptance {
         }
         let baseline =
             copy.as_ref().map(|copy| baseline::after_copy(&status.stored, topic, copy)).unwrap_or_default();
-        Ok(Self { topic: topic.clone(), changes, undo_as_of: status.time, copy, baseline })
+        Ok(Self {
+            topic: topic.clone(),
+            changes,
+            undo_as_of: status.time,
+            copy,
+            baseline,
+            has_topic_sync_points: status.has_topic_sync_points,
+        })
+    }
+
+    /// The named topics, and those with such a pending change that a wildcard matches.
+    #[doc(hidden)]
+    pub async fn select(
+        mirror: &Mirror,
+        patterns: &[TopicPattern],
+        only: Option<ChangeKind>,
+    ) -> Result<BTreeSet<StreamName>> {
+        let pending = mirror.status(None).await?.stored.pending.into_keys();
+        let pending = Vec::from_iter(pending.filter(|(_, kind)| only.is_none_or(|only| only == *kind)));
+        let mut topics = BTreeSet::new();
+        for pattern in patterns {
+            let names = pending.iter().map(|(name, _)| name).filter(|name| pattern.matches(name));
+            let mut names = names.chain(pattern.name()).peekable();
+            if names.peek().is_none() {
+                return Err(Error::rejected(
+                    format!("mirror {} has no such pending change for a topic {pattern}", mirror.name),
+                    "see `duramenctl mirror status`",
+                ));
+            }
+            topics.extend(names.cloned());
+        }
+        Ok(topics)
+    }
+
+    /// Whether it deletes a record that a group has not read. The inputs of Kafka Streams have already passed such a record.
+    pub(crate) async fn deletes_unread_records(&self, mirror: &Mirror) -> Result<bool> {
+        let Some(copy) = self.copy.as_ref().filter(|_| self.deletes_copy()) else { return Ok(false) };
+        for (index, partition) in &copy.partitions {
+            let cursors = partition.cursors.values().filter(|cursor| cursor.is_mirrored);
+            let first_unread = match cursors.map(|cursor| cursor.committed.offset).min() {
+                Some(offset) => offset.max(partition.offsets.start),
+                None if is_purged_by_streams(self.topic.as_str()) => partition.offsets.start,
+                None => continue,
+            };
+            // The remaining offsets may all be transaction markers.
+            let options = ReadOptions { from: ReadFrom::Offset(first_unread), ..ReadOptions::default() };
+            if first_unread < partition.offsets.end
+                && mirror.client.reader(&self.topic.partition(*index), options).next().await?.is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub fn deletes_copy(&self) -> bool {
@@ -85,7 +140,9 @@ impl Acceptance {
     async fn change_copy(&self, mirror: &Mirror, copy: &TopicCopy) -> Result {
         let id = copy.partitions.get(&0).map(|first| first.id).unwrap_or_default();
         if self.deletes_copy() {
-            mirror.note(StatusStep::Reset).await?;
+            if !self.has_topic_sync_points {
+                mirror.note(StatusStep::Reset).await?;
+            }
             mirror.note(StatusStep::SetBaseline(self.topic.clone(), self.baseline.clone())).await?;
             return mirror.change(Step::Topic(self.topic.clone(), TopicStep::Delete(id))).await.map(drop);
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_client::Client;
-use duramen_types::mirror::TopicCopy;
+use duramen_types::mirror::{Lag, TopicCopy};
 use duramen_types::{HybridTime, StreamName};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
@@ -88,6 +88,17 @@ pub async fn check(
     report
         .differences
         .extend(pending.chain(skipped.iter().map(|(what, reason)| format!("{what}: {reason}"))));
+    for (name, topic) in status.stored.cycles.counting() {
+        if status.stored.freeze_of(name).is_none() && !is_synced {
+            report.differences.push(format!("topic {name}: it is behind: {}", topic.reason));
+        }
+    }
+    match status.stored.cycles.acls.as_ref() {
+        Some(acls) if !acls.problem.is_empty() && acls.bindings > 0 => {
+            report.warnings.push(format!("the copy of the ACLs may be outdated: {}", acls.problem));
+        }
+        _ => {}
+    }
     for name in copies
         .keys()
         .filter(|name| !after.settings.contains_key(*name) && status.stored.freeze_of(name).is_none())
@@ -165,10 +176,16 @@ async fn wait_for_sync_point(mirror: &Mirror) -> Result<(Status, bool)> {
     let mut called = None::<HybridTime>;
     loop {
         let status = mirror.status(None).await?;
-        let is_synced = status.stored.sync_point > Some(*called.get_or_insert(status.time));
-        let is_frozen =
-            status.stored.pending.keys().any(|(_, kind)| kind.freezes()) && !status.stored.delay.is_empty();
-        if is_synced || is_frozen || !status.is_running() || start.elapsed() > SYNC_TIMEOUT {
+        let called = Some(*called.get_or_insert(status.time));
+        let stored = &status.stored;
+        let is_synced = stored.sync_point > called;
+        let needs_operator = if stored.cycles.last.is_some() {
+            stored.cycles.last > called
+                && stored.cycles.counting().any(|(_, topic)| topic.lag == Lag::Stalled)
+        } else {
+            stored.pending.keys().any(|(_, kind)| kind.freezes()) && !stored.delay.is_empty()
+        };
+        if is_synced || needs_operator || !status.is_running() || start.elapsed() > SYNC_TIMEOUT {
             return Ok((status, is_synced));
         }
         sleep(RETRY_DELAY).await;

@@ -1,16 +1,26 @@
-//! A mirror's configuration file.
+//! A mirror's configuration file, which is either TOML or the properties of a Kafka client.
+
+mod jaas;
+mod key_store;
+mod properties;
+mod security;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use duramen_client::text::{read_file_or_variable, to_text, variable_of};
-use duramen_types::mirror::{MirrorName, TopicPatterns};
+use duramen_types::mirror::{MirrorName, TopicPatterns, acl_topic};
 use serde::{Deserialize, Deserializer};
 use wildmatch::WildMatch;
 
+use self::properties::Properties;
+pub(crate) use self::security::{Credentials, Login, Security, Tls, TokenSource, Trust};
 use crate::restore::PROGRESS_GROUP_PREFIX;
-use crate::{Error, Result};
+use crate::{Error, Result, pattern};
+
+/// The name of a mirror that has only a properties file.
+const DEFAULT_NAME: &str = "kafka";
 
 /// The brokers' own topics. One of them is mirrored only by a pattern that starts with such a prefix too.
 const INTERNAL_PREFIXES: [&str; 3] = ["__", "_confluent", "_redpanda"];
@@ -31,6 +41,9 @@ const SYNC_INTERVALS: std::ops::RangeInclusive<Duration> =
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     name: Option<MirrorName>,
+    /// The name that applies if the file can't have one.
+    #[serde(skip)]
+    default_name: Option<MirrorName>,
     topics: Patterns,
     exclude_topics: Patterns,
     groups: Patterns,
@@ -48,6 +61,7 @@ impl Default for Config {
         let only = |pattern| Patterns(vec![WildMatch::new(pattern)]);
         Self {
             name: None,
+            default_name: None,
             topics: only("*"),
             exclude_topics: Patterns::default(),
             groups: only("*"),
@@ -66,6 +80,8 @@ impl Default for Config {
 pub(crate) struct KafkaConfig {
     pub(crate) bootstrap: Vec<String>,
     pub(crate) cluster_id: Option<String>,
+    /// It replaces all the following keys.
+    pub(crate) properties_file: Option<PathBuf>,
     pub(crate) tls: bool,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) cert_file: Option<PathBuf>,
@@ -119,6 +135,21 @@ impl Patterns {
     }
 }
 
+/// Whether Kafka Streams removes the topic's records as soon as it has read them.
+pub(crate) fn is_purged_by_streams(name: &str) -> bool {
+    PURGED_PATTERNS.iter().any(|pattern| WildMatch::new(pattern).matches(name))
+}
+
+fn is_properties_file(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("properties"))
+}
+
+fn is_address(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains([',', '/']) && port.parse::<u16>().is_ok()
+    })
+}
+
 fn is_internal(name: &str) -> bool {
     INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
@@ -134,21 +165,47 @@ fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<D
 }
 
 impl Config {
-    /// Relative paths in the file start at its directory.
+    /// Relative paths in the file start at its directory. A file whose name ends in `.properties` is that of a Kafka client, and stands for
+    /// the defaults and the name `kafka`.
     pub fn read(file: &Path) -> Result<Self> {
         let invalid = |reason| Error::Config(format!("{}: {reason}", file.display()));
+        let mut config = if is_properties_file(file) {
+            let kafka = KafkaConfig { properties_file: Some(file.to_owned()), ..KafkaConfig::default() };
+            Self { default_name: DEFAULT_NAME.parse().ok(), kafka, ..Self::default() }
+        } else {
+            Self::read_toml(file)?
+        };
+        if let Some(properties) =
+            config.kafka.properties_file.as_ref().filter(|_| config.kafka.bootstrap.is_empty())
+        {
+            config.kafka.bootstrap = Properties::read(properties)?.bootstrap()?;
+        }
+        let mistakes = config.mistakes();
+        if mistakes.is_empty() { Ok(config) } else { Err(invalid(mistakes.join("; "))) }
+    }
+
+    fn read_toml(file: &Path) -> Result<Self> {
         let text = read_text(file)?;
         // The parser's own message would quote the line, which may have a misplaced password.
         let mut config: Self = toml::from_str(&text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            invalid(format!("line {}: {}", before.split('\n').count(), error.message()))
+            let hint = if text.contains("bootstrap.servers") {
+                "; the name of a Kafka client's file must end in .properties"
+            } else {
+                ""
+            };
+            Error::Config(format!(
+                "{}: line {}: {}{hint}",
+                file.display(),
+                before.split('\n').count(),
+                error.message()
+            ))
         })?;
-        let mistakes = config.mistakes();
-        if !mistakes.is_empty() {
-            return Err(invalid(mistakes.join("; ")));
-        }
-        let KafkaConfig { ca_file, cert_file, key_file, password_file, token_file, .. } = &mut config.kafka;
-        for path in [ca_file, cert_file, key_file, password_file, token_file].into_iter().flatten() {
+        let KafkaConfig { properties_file, ca_file, cert_file, key_file, password_file, token_file, .. } =
+            &mut config.kafka;
+        for path in
+            [properties_file, ca_file, cert_file, key_file, password_file, token_file].into_iter().flatten()
+        {
             if variable_of(path).is_none() {
                 *path = file.parent().unwrap_or(file).join(&path);
             }
@@ -156,13 +213,20 @@ impl Config {
         Ok(config)
     }
 
+    /// Fails if a file with credentials or certificates is unusable.
+    #[doc(hidden)]
+    pub fn check_files(&self) -> Result {
+        Security::load(&self.kafka).map(drop)
+    }
+
+    /// The time between two sync points.
+    #[doc(hidden)]
+    pub const fn sync_interval(&self) -> Duration {
+        self.sync_interval
+    }
+
     fn mistakes(&self) -> Vec<&'static str> {
         let kafka = &self.kafka;
-        let is_address = |address: &String| {
-            address.rsplit_once(':').is_some_and(|(host, port)| {
-                !host.is_empty() && !host.contains([',', '/']) && port.parse::<u16>().is_ok()
-            })
-        };
         let is_oauth = kafka.sasl == Some(Sasl::Oauthbearer);
         let needs_password = kafka.token_url.is_some()
             || matches!(kafka.sasl, Some(Sasl::Plain | Sasl::ScramSha256 | Sasl::ScramSha512));
@@ -171,13 +235,14 @@ impl Config {
             [&self.topics, &self.exclude_topics, &self.auto_accept].map(Patterns::texts).concat().concat();
         let rules = [
             (!self.topics.0.is_empty(), "topics must not be empty"),
+            (pattern::is_valid(&topic_patterns), pattern::SYNTAX),
             (
-                topic_patterns.chars().all(|c| c.is_ascii_alphanumeric() || "._-*?".contains(c)),
-                "a topic pattern is a name with the wildcards * and ?, and not a regular expression",
+                kafka.properties_file.is_none() || (!kafka.tls && kafka.sasl.is_none()),
+                "kafka.properties_file replaces kafka.tls and kafka.sasl",
             ),
             (SYNC_INTERVALS.contains(&self.sync_interval), "sync_interval must be from 100ms to 1m"),
             (
-                !kafka.bootstrap.is_empty() && kafka.bootstrap.iter().all(is_address),
+                !kafka.bootstrap.is_empty() && kafka.bootstrap.iter().all(|address| is_address(address)),
                 "kafka.bootstrap must be a list of HOST:PORT without a scheme, such as [\"kafka-1:9092\"]",
             ),
             (
@@ -215,13 +280,20 @@ impl Config {
 
     /// The mirror's name, or an error if the file has none. Only a restore needs no name.
     pub fn name(&self) -> Result<&MirrorName> {
-        self.name.as_ref().ok_or_else(|| {
+        self.name.as_ref().or(self.default_name.as_ref()).ok_or_else(|| {
             Error::Config("the file needs a name before [kafka], such as name = \"prod\"".to_owned())
         })
     }
 
+    /// The mirror that the file itself names.
+    pub(crate) const fn named_mirror(&self) -> Option<&MirrorName> {
+        self.name.as_ref()
+    }
+
     pub(crate) fn includes_topic(&self, name: &str) -> bool {
-        selects_topic(self.topic_patterns(), name)
+        // A source that is a Duramen cluster may have a mirror of the same name.
+        let is_acl_topic = is_internal(name) && self.name().is_ok_and(|own| acl_topic(own).as_str() == name);
+        selects_topic(self.topic_patterns(), name) && !is_acl_topic
     }
 
     /// Whether the filters would select the topic, if it didn't have an internal prefix.

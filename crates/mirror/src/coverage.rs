@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use duramen_client::{Client, ReadFrom, ReadOptions, when};
+use duramen_client::when;
 use duramen_types::kafka::CommittedOffset;
 use duramen_types::mirror::{ChangeKind, TopicCopy};
-use duramen_types::{CursorName, HybridTime, StreamName};
+use duramen_types::{CursorName, HybridTime, StreamName, listed};
 
-use crate::settings::{DELETE_RETENTION_MS, limit};
-use crate::{Result, Status};
+use crate::Status;
 
-/// How many records of one millisecond are searched for the original of a restored one.
-const MAX_SEARCHED_RECORDS: u64 = 10_000;
+/// The most topics that a message names.
+pub(crate) const MAX_LISTED_TOPICS: usize = 5;
 /// A sync point of a running mirror is late after this many intervals.
 const INTERVALS_UNTIL_LATE: u32 = 3;
 
@@ -27,11 +26,14 @@ impl Coverage<'_> {
     /// The time up to which the copy is complete, or the reason why there is none.
     pub(crate) fn sync_point(&self) -> std::result::Result<HybridTime, String> {
         let Status { stored, history_start, time, .. } = self.status;
-        let freeze = stored.pending_of(self.name).find(|(kind, _)| kind.freezes());
-        let point = freeze.map_or(stored.sync_point, |(_, change)| change.sync_point);
-        let reason = match (stored.skip_of(self.name), point) {
+        let reason = match (stored.skip_of(self.name), stored.sync_point_of(self.name)) {
             (Some(reason), _) => format!("it is skipped ({reason})"),
-            (_, None) if freeze.is_some() => "no sync point covered it when it was frozen".to_owned(),
+            (_, None) if stored.freeze_of(self.name).is_some() => {
+                "no sync point covered it when it was frozen".to_owned()
+            }
+            (_, None) if stored.cycles.behind.contains_key(self.name) => {
+                "it has not caught up since the mirror began to copy it".to_owned()
+            }
             (_, None) => format!(
                 "it has had no sync point since the mirror was created or changed at {}",
                 when::format(stored.reset)
@@ -42,9 +44,8 @@ impl Coverage<'_> {
             // Some shards may have been taken further back than the one that stores the sync point.
             (_, Some(point)) if (point..*time).contains(history_start) => {
                 format!(
-                    "it has had no sync point since Duramen was restored or repaired at {}; its last one was {}",
-                    when::format(*history_start),
-                    when::format(point)
+                    "it has had no sync point since Duramen was restored or repaired; if Duramen's data is complete up to that time, use `--as-of {}`",
+                    when::format(*history_start)
                 )
             }
             (_, Some(point)) => return Ok(point),
@@ -59,16 +60,6 @@ impl Coverage<'_> {
             loss.is_some_and(|loss| loss.stream == partition.id && loss.end > partition.offsets.start)
         });
         lossy.map(|(index, _)| *index)
-    }
-
-    /// Whether compaction has continued in the copy while the groups on Kafka may have been unable to read its tombstones.
-    pub(crate) fn may_lack_tombstones(&self) -> bool {
-        let Status { stored, time, .. } = self.status;
-        let config = &self.copy.topic.config;
-        let retention =
-            Duration::from_millis(limit(&config.settings, DELETE_RETENTION_MS).unwrap_or_default());
-        let is_stalled = is_late(self.status) && stored.sync_age(*time) > retention / 10;
-        config.is_compacted() && (is_stalled || stored.freeze_of(self.name).is_some())
     }
 
     /// Starts the topic's groups in the partitions where they have no offset. Their consumers might otherwise skip to the end.
@@ -97,53 +88,15 @@ impl Coverage<'_> {
     }
 
     /// Why the copy is not a usable state of the topic, if it isn't.
-    pub(crate) async fn defect(&self, client: &Client) -> Result<Option<String>> {
-        if self.has_restored_records(client).await? {
-            return Ok(Some(format!(
+    pub(crate) fn defect(&self) -> Option<String> {
+        let trim = self.status.stored.pending.get(&(self.name.clone(), ChangeKind::Trim));
+        if trim.is_some_and(|change| change.has_duplicates) {
+            return Some(format!(
                 "the copy of {} has records twice, because they were restored into Kafka and their trim still needs `duramenctl mirror accept --only trim`",
                 self.name
-            )));
+            ));
         }
-        Ok(self.sync_point().err())
-    }
-
-    /// Whether the first record after a pending trim repeats an earlier one, or is older than all of them.
-    pub(crate) async fn has_restored_records(&self, client: &Client) -> Result<bool> {
-        let pending = self.status.stored.pending.get(&(self.name.clone(), ChangeKind::Trim));
-        if pending.is_some_and(|change| change.has_duplicates) {
-            return Ok(true);
-        }
-        for (&index, &start) in pending.into_iter().flat_map(|change| &change.offsets) {
-            if self.copy.partitions.get(&index).is_none_or(|partition| !partition.offsets.contains(&start)) {
-                continue;
-            }
-            let read = |from, limit| {
-                let options = ReadOptions {
-                    from,
-                    as_of: Some(self.status.time),
-                    limit_records: Some(limit),
-                    ..ReadOptions::default()
-                };
-                client.reader(&self.name.partition(index), options)
-            };
-            let Some(next) = read(ReadFrom::Offset(start), 1).next().await?.map(|next| next.record) else {
-                continue;
-            };
-            if read(ReadFrom::Earliest, 1)
-                .next()
-                .await?
-                .is_some_and(|first| first.record.timestamp > next.timestamp)
-            {
-                return Ok(true);
-            }
-            let mut earlier = read(ReadFrom::Timestamp(next.timestamp.max(0)), MAX_SEARCHED_RECORDS);
-            while let Some(found) = earlier.next().await?.filter(|found| found.offset < start) {
-                if found.record == next {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
+        self.sync_point().err()
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
@@ -152,10 +105,13 @@ impl Coverage<'_> {
         let mut warnings = Vec::from_iter(
             pending.map(|(_, change)| format!("topic {name} has a pending change: {}", change.detail)),
         );
-        if let Some(change) = self.status.stored.pending.get(&(name.clone(), ChangeKind::Settings)) {
+        if let Some(behind) = self.status.stored.cycles.behind.get(name)
+            && self.status.stored.freeze_of(name).is_none()
+        {
             warnings.push(format!(
-                "the settings of {name} combine Kafka's old and new ones, so check its cleanup.policy and retention; `duramenctl stream describe {name} --as-of {}` shows the old ones",
-                when::format(change.since)
+                "topic {name} has been behind since {}, so its later records may be missing ({})",
+                when::format(behind.since),
+                behind.reason
             ));
         }
         if self.lossy_partitions().next().is_some() {
@@ -166,16 +122,34 @@ impl Coverage<'_> {
     }
 }
 
-pub(crate) fn missed_tombstones(topic: &StreamName) -> String {
+/// Says why group offsets are taken from the safe time.
+pub(crate) fn describe_delay(status: &Status, safe_time: HybridTime) -> String {
+    let behind = status.stored.cycles.behind.iter().filter(|(_, topic)| topic.since >= safe_time);
+    let names = Vec::from_iter(behind.map(|(name, _)| name));
     format!(
-        "compaction has continued since the mirror last followed {topic}, so lagging groups may miss deletions of keys"
+        "group offsets are from {}, so groups may repeat records, because the output in these topics may be missing since then: {}",
+        when::format(safe_time),
+        listed(&names, MAX_LISTED_TOPICS).unwrap_or_else(|| "those that have been accepted since".to_owned())
     )
 }
 
-/// Whether the mirror has stopped, or its sync point is overdue.
-pub(crate) fn is_late(status: &Status) -> bool {
+/// The time since the mirror's last cycle, whether or not that has covered every topic.
+fn cycle_age(status: &Status) -> Duration {
+    status.time.since(status.stored.last_cycle().unwrap_or(status.stored.reset))
+}
+
+/// Whether the mirror has stopped, or its next cycle is overdue.
+fn is_late(status: &Status) -> bool {
     let interval = Duration::from_millis(status.stored.registration.interval_ms.into());
-    !status.is_running() || status.stored.sync_age(status.time) > interval * INTERVALS_UNTIL_LATE
+    !status.is_running() || cycle_age(status) > interval * INTERVALS_UNTIL_LATE
+}
+
+/// For how long the mirror has not followed a topic, unless it is up to date.
+pub(crate) fn stalled_for(status: &Status, topic: &StreamName) -> Option<Duration> {
+    match status.stored.cycles.behind.get(topic) {
+        Some(behind) => Some(status.time.since(behind.sync_point.unwrap_or(behind.since))),
+        None => is_late(status).then(|| cycle_age(status)),
+    }
 }
 
 /// The warnings that concern every topic of a mirror.
@@ -184,7 +158,7 @@ pub(crate) fn mirror_warnings(status: &Status) -> Vec<String> {
     let groups = stored.skipped.iter().filter(|(what, _)| what.starts_with("group "));
     let mut warnings =
         Vec::from_iter(groups.map(|(what, reason)| format!("{what} is not mirrored: {reason}")));
-    let age = stored.sync_age(status.time);
+    let age = cycle_age(status);
     if is_late(status) {
         let state = if status.is_running() { "late" } else { status.state };
         let age = when::format_duration(Duration::from_secs(age.as_secs() + 1));

@@ -1,5 +1,6 @@
 //! The errors of all commands, and retries after the transient ones.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_client::ErrorCode;
@@ -35,6 +36,10 @@ pub enum Error {
     Batch(#[from] batch::Error),
     #[error(transparent)]
     Duramen(#[from] duramen_client::Error),
+    /// An error of a [`Backup`](crate::Backup) that is not a node.
+    #[doc(hidden)]
+    #[error("{cause}")]
+    Backup { cause: Arc<dyn std::error::Error + Send + Sync>, is_not_covered: bool },
     /// A condition that normally ends by itself.
     #[error("{0}")]
     NotReady(String),
@@ -54,22 +59,21 @@ impl Error {
             Self::Config(_) => ("mirror_config", "correct the mirror's configuration file"),
             Self::Unreachable { .. } => (
                 "kafka_unreachable",
-                "check kafka.bootstrap, kafka.tls, kafka.sasl and the brokers' advertised listeners",
+                "check the file's bootstrap servers, TLS and SASL settings, and the brokers' advertised listeners",
             ),
             Self::Authentication { .. } => {
-                ("kafka_authentication", "check the credentials and certificates under [kafka]")
+                ("kafka_authentication", "check the file's credentials and certificates")
             }
-            Self::Malformed { .. } => (
-                "kafka_malformed",
-                "check that the address is a Kafka listener, and whether it needs kafka.tls",
-            ),
+            Self::Malformed { .. } => {
+                ("kafka_malformed", "check that the address is a Kafka listener, and whether it needs TLS")
+            }
             Self::Unsupported { .. } => (
                 "kafka_unsupported",
                 "use Kafka 2.2 or newer, and the address of a broker instead of a controller",
             ),
             Self::Kafka { .. } if self.is_denied() => (
                 "kafka_permission",
-                "grant Describe, DescribeConfigs and Read on the topics and groups; a restore also needs Create, Write, AlterConfigs and Delete, and before Kafka 2.8 IdempotentWrite on the cluster",
+                "grant Describe, DescribeConfigs and Read on the topics and groups; a restore also needs Create, Write, AlterConfigs and Delete, before Kafka 2.8 IdempotentWrite on the cluster, and for --acls Describe and Alter on the cluster",
             ),
             Self::Kafka { .. } => ("kafka_error", "check the brokers' logs"),
             Self::ClusterChanged { .. } => {
@@ -79,6 +83,7 @@ impl Error {
                 ("kafka_batch", "exclude the topic if it has message format 0 or 1, or is corrupt")
             }
             Self::Duramen(_) | Self::NotReady(_) => ("unavailable", "try again"),
+            Self::Backup { .. } => ("unavailable", "check the archive with `duramen-restore verify`"),
             Self::Rejected { advice, .. } => ("mirror_rejected", advice),
         }
     }
@@ -103,6 +108,11 @@ impl Error {
 
     pub(crate) fn has_code(&self, code: ErrorCode) -> bool {
         matches!(self, Self::Duramen(error) if error.code() == code)
+    }
+
+    /// Whether the backup no longer has the requested time.
+    pub(crate) fn is_not_covered(&self) -> bool {
+        self.has_code(ErrorCode::NotCovered) || matches!(self, Self::Backup { is_not_covered: true, .. })
     }
 
     pub(crate) fn is_denied(&self) -> bool {

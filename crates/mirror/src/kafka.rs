@@ -2,6 +2,7 @@
 //!
 //! Nothing here retries, except where it says so. After an error, the caller gets new metadata and starts again.
 
+pub(crate) mod acls;
 mod apis;
 mod connection;
 pub(crate) mod fetch;

@@ -5,8 +5,11 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `kafka` | a small Kafka client that returns raw batches |
+//! | `config` | TOML and properties files, with their key stores |
 //! | `run` | copying records, following the source's changes, and reaching sync points |
 //! | `stored` | a mirror's state in Duramen |
+//! | `acls` | Kafka's ACLs as records |
+//! | `backup` | reading the copies from a node or an archive |
 //! | `archived` | waiting until Duramen's archive has a sync point |
 //! | `coverage` | how complete a topic's copy is |
 //! | `accept`, `check`, `promote`, `restore` | the operator's commands |
@@ -14,13 +17,16 @@
 //! The futures are not `Send`. Each command runs in one task, because it only moves compressed batches.
 
 mod accept;
+mod acls;
 mod archived;
+mod backup;
 mod baseline;
 mod check;
 mod config;
 mod coverage;
 mod error;
 mod kafka;
+mod pattern;
 mod promote;
 mod restore;
 mod run;
@@ -28,15 +34,23 @@ mod settings;
 mod stored;
 
 pub use self::accept::Acceptance;
+#[doc(hidden)]
+pub use self::backup::{Backup, Batches};
 pub use self::check::{CheckReport, check};
 pub use self::config::Config;
 pub use self::error::Error;
 pub use self::kafka::decode_any_response;
+#[doc(hidden)]
+pub use self::pattern::TopicPattern;
 pub use self::promote::Promotion;
 pub use self::restore::{MappedRange, Restore, RestoreOptions, RestorePlan};
 #[doc(hidden)]
-pub use self::run::check_token;
+pub use self::restore::{RestoreArgs, RestoreCommand};
 pub use self::run::{Event, Selection, run, select};
+#[doc(hidden)]
+pub use self::run::{check_token, report_failure};
+#[doc(hidden)]
+pub use self::stored::Mirrors;
 pub use self::stored::{Mirror, Status};
 
 type Result<T = ()> = std::result::Result<T, Error>;

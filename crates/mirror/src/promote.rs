@@ -1,19 +1,20 @@
 //! Turns mirrored topics into ordinary ones.
 
+mod cursors;
 mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_client::Client;
-use duramen_types::mirror::{CursorUpdate, PartitionSync, StatusStep, Step, TopicCopy, TopicStep};
+use duramen_types::mirror::{CursorUpdate, CycleStep, PartitionSync, StatusStep, Step, TopicCopy, TopicStep};
 use duramen_types::{HybridTime, Offset, StreamName};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use self::retention::needs_unlimited_retention;
 use crate::check::records::{Comparison, Extent};
-use crate::coverage::{Coverage, mirror_warnings, missed_tombstones};
+use crate::coverage::{Coverage, mirror_warnings};
 use crate::error::retry;
 use crate::kafka::groups::{self, GroupOffsets};
 use crate::kafka::offsets::{self, Bound, Offsets};
@@ -81,15 +82,39 @@ impl<'a> Promotion<'a> {
         warnings.extend(skipped.map(|what| format!("{what} is not mirrored")));
         for (name, copy) in &copies {
             let coverage = Coverage { status: &status, name, copy };
-            warnings.extend(coverage.defect(client).await?.into_iter().chain(coverage.warnings()));
-            if coverage.may_lack_tombstones() {
-                warnings.push(missed_tombstones(name));
-            }
+            warnings.extend(coverage.defect().into_iter().chain(coverage.warnings()));
         }
         let topics = copies.keys().chain(names).cloned().collect();
         let mut promotion = Self { config, mirror, topics, status, warnings, is_all, copies, source: None };
         promotion.review_retention().await;
         Ok(promotion)
+    }
+
+    /// Adds the warnings about the group offsets of a promotion that doesn't wait until the copy is exact.
+    #[doc(hidden)]
+    pub async fn review_forced(&mut self) -> Result {
+        self.safe_copies().await.map(drop)
+    }
+
+    async fn safe_copies(&mut self) -> Result<BTreeMap<StreamName, TopicCopy>> {
+        let (copies, warnings) = cursors::of_safe_time(&self.mirror, &self.status, &self.copies).await?;
+        for warning in warnings {
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+        Ok(copies)
+    }
+
+    /// The time up to which all promoted topics are complete.
+    fn sync_point(&self) -> Option<HybridTime> {
+        let stored = &self.status.stored;
+        let undecided = self.topics.difference(&stored.promoted);
+        if self.is_all {
+            stored.sync_point
+        } else {
+            undecided.map(|name| stored.sync_point_of(name)).min()?
+        }
     }
 
     /// Returns the topics that need unlimited retention, and adds their warnings.
@@ -148,7 +173,7 @@ impl<'a> Promotion<'a> {
                         humantime::format_duration(required)
                     )
                 }
-                (Some((_, since)), _) if self.status.stored.sync_point > Some(*since) => {
+                (Some((_, since)), _) if self.sync_point() > Some(*since) => {
                     self.source = Some(state);
                     self.reload().await?;
                     self.check_can_be_exact()?;
@@ -279,11 +304,9 @@ impl<'a> Promotion<'a> {
     pub async fn apply(&mut self) -> Result {
         self.reload().await?;
         // The decision clears the pending changes, so a repeated command could not do this any more.
-        for (name, copy) in
-            self.copies.iter().filter(|(name, _)| !self.status.stored.promoted.contains(*name))
-        {
-            self.settle_cursors(name, copy).await?;
-        }
+        let safe = if self.source.is_some() { BTreeMap::new() } else { self.safe_copies().await? };
+        self.drop_lost_cursors().await?;
+        self.set_cursors(&safe).await?;
         // The settled cursors decide which records are unread.
         self.reload().await?;
         for name in self.review_retention().await {
@@ -297,48 +320,69 @@ impl<'a> Promotion<'a> {
                 copy.map(|copy| baseline::after_copy(&self.status.stored, name, copy)).unwrap_or_default(),
             )
         });
-        self.mirror.note(StatusStep::Promote { topics: topics.collect(), is_all: self.is_all }).await?;
-        if self.is_all {
-            self.topics.extend(self.mirror.topics(None).await?.into_keys());
+        let topics = topics.collect();
+        let is_all = self.is_all;
+        if self.status.has_topic_sync_points {
+            self.mirror.note_cycle(CycleStep::Promote { topics, is_all }).await?;
+        } else {
+            self.mirror.note(StatusStep::Promote { topics, is_all }).await?;
         }
+        // A running mirror may have stored later offsets before the decision.
+        self.reload().await?;
+        self.set_cursors(&safe).await?;
         let promote = async |name: &StreamName| {
             self.mirror.change(Step::Topic(name.clone(), TopicStep::Promote)).await.map(drop)
         };
         stream::iter(&self.topics).map(Ok).try_for_each_concurrent(CONCURRENT_TOPICS, promote).await
     }
 
-    /// An exact copy drops the cursors that Kafka has lost. Any other one gets those that it may have missed.
-    async fn settle_cursors(&self, name: &StreamName, copy: &TopicCopy) -> Result {
-        let mut updates = BTreeMap::<_, BTreeMap<_, _>>::new();
-        if let Some(source) = &self.source {
+    /// An exact copy drops the cursors that Kafka has lost.
+    async fn drop_lost_cursors(&self) -> Result {
+        let Some(source) = &self.source else { return Ok(()) };
+        let mut updates = Vec::new();
+        let undecided = self.copies.iter().filter(|(name, _)| !self.status.stored.promoted.contains(*name));
+        for (name, copy) in undecided {
             for (&index, stored) in &copy.partitions {
                 let partition = Partition::new(name, index);
-                for (group, _) in stored.cursors.iter().filter(|(group, cursor)| {
-                    cursor.is_mirrored && self.config.includes_group(group.as_str())
-                }) {
-                    if source
-                        .groups
-                        .get(group.as_str())
-                        .is_none_or(|offsets| !offsets.contains_key(&partition))
-                    {
-                        updates.entry(index).or_default().insert(group.clone(), CursorUpdate::Delete);
+                let mut cursors = BTreeMap::new();
+                for (group, cursor) in &stored.cursors {
+                    let offsets = source.groups.get(group.as_str());
+                    let is_lost = offsets.is_none_or(|offsets| !offsets.contains_key(&partition));
+                    if is_lost && cursor.is_mirrored && self.config.includes_group(group.as_str()) {
+                        cursors.insert(group.clone(), CursorUpdate::Delete);
                     }
                 }
-            }
-        } else {
-            for ((index, group), committed) in
-                (Coverage { status: &self.status, name, copy }).missing_cursors()
-            {
-                updates.entry(index).or_default().insert(group, CursorUpdate::Set(committed));
+                updates.push(PartitionSync {
+                    stream: partition.stream(),
+                    id: stored.id,
+                    trim: Offset::ZERO,
+                    cursors,
+                });
             }
         }
-        let sync = |(index, cursors)| PartitionSync {
-            stream: name.partition(index),
-            id: copy.partitions[&index].id,
-            trim: Offset::ZERO,
-            cursors,
-        };
-        self.mirror.sync(updates.into_iter().map(sync).collect()).await
+        updates.retain(|update| !update.cursors.is_empty());
+        self.mirror.sync(updates).await
+    }
+
+    /// Gives the copies the mirrored cursors of `wanted`.
+    async fn set_cursors(&self, wanted: &BTreeMap<StreamName, TopicCopy>) -> Result {
+        let mut updates = Vec::new();
+        for (name, copy) in wanted {
+            for (index, partition) in &copy.partitions {
+                let stored = self.copies.get(name).and_then(|copy| copy.partitions.get(index));
+                let Some(stored) = stored else { continue };
+                let mut cursors = BTreeMap::new();
+                for (group, cursor) in &partition.cursors {
+                    if cursor.is_mirrored && stored.cursors.get(group) != Some(cursor) {
+                        cursors.insert(group.clone(), CursorUpdate::Set(cursor.committed.clone()));
+                    }
+                }
+                let stream = name.partition(*index);
+                updates.push(PartitionSync { stream, id: partition.id, trim: Offset::ZERO, cursors });
+            }
+        }
+        updates.retain(|update| !update.cursors.is_empty());
+        self.mirror.sync(updates).await
     }
 
     async fn suspend_retention(&self, name: &StreamName, copy: &TopicCopy) -> Result {

@@ -1,13 +1,16 @@
-//! The mirror's process. A *session* lasts while it holds the mirror's generation, and runs three jobs.
+//! The mirror's process. A *session* lasts while it holds the mirror's generation, and runs these jobs.
 //!
 //! | Job | Modules |
 //! | --- | --- |
 //! | It copies the records of the assigned partitions. | `copier`, `divergence`, `losses`, `positions` |
-//! | It follows the source's topics, and reaches sync points. | `cycle`, `discovery`, `deletions`, `first_copy`, `uncopied`, `cursors`, `trims`, `promoted` |
+//! | It follows the source's topics. | `discovery`, `auto_accept`, `deletions`, `first_copy`, `uncopied`, `promoted`, `restores` |
+//! | It reaches sync points. | `cycle`, `patience`, `cursors`, `trims`, `trim_queue`, `acls` |
 //! | It sends heartbeats. | this one |
 //!
 //! `selection` is the dry run.
 
+mod acls;
+mod auto_accept;
 mod copier;
 mod cursors;
 mod cycle;
@@ -16,9 +19,12 @@ mod discovery;
 mod divergence;
 mod first_copy;
 mod losses;
+mod patience;
 mod positions;
 mod promoted;
+mod restores;
 mod selection;
+mod trim_queue;
 mod trims;
 mod uncopied;
 
@@ -125,6 +131,30 @@ pub async fn run(
     }
 }
 
+/// Stores why the mirror can't run, so that its status shows that and its alerts fire. It fails if another process has the mirror.
+#[doc(hidden)]
+pub async fn report_failure(client: &Client, config: &Config, error: &Error) -> Result {
+    let mut mirror = Mirror::new(client, config.name()?);
+    let delay = format!("{:.1000}", format!("{error}; {}", error.code_and_advice().1));
+    let registration = match mirror.find(None).await? {
+        Some(status) if status.stored.delay == delay => return Ok(()),
+        Some(status) => status.stored.registration,
+        None => registration(config, ""),
+    };
+    mirror.generation = Some(mirror.change(Step::Status(StatusStep::Acquire(registration))).await?);
+    mirror.note(StatusStep::Heartbeat { delay }).await?;
+    mirror.note(StatusStep::Release).await
+}
+
+fn registration(config: &Config, cluster_id: &str) -> Registration {
+    Registration {
+        cluster_id: cluster_id.to_owned(),
+        filters: config.digest_of_filters(),
+        topics: config.topic_patterns().clone(),
+        interval_ms: config.sync_interval.as_millis().try_into().unwrap_or(u32::MAX),
+    }
+}
+
 fn check_needs_no_operator(status: &MirrorStatus) -> Result {
     let pending = status
         .pending
@@ -200,12 +230,7 @@ impl Session<'_> {
                 ));
             }
         }
-        let registration = Registration {
-            cluster_id: self.kafka.cluster_id().to_owned(),
-            filters: self.config.digest_of_filters(),
-            topics: self.config.topic_patterns().clone(),
-            interval_ms: self.config.sync_interval.as_millis().try_into().unwrap_or(u32::MAX),
-        };
+        let registration = registration(self.config, self.kafka.cluster_id());
         self.mirror.change(Step::Status(StatusStep::Acquire(registration))).await.map(Some)
     }
 

@@ -11,12 +11,14 @@ use duramen_types::kafka::settings::{MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_M
 use uuid::Uuid;
 
 pub(crate) type Settings = BTreeMap<String, String>;
+/// New values for some settings. `None` returns one to the brokers' default.
+pub(crate) type Changes = BTreeMap<String, Option<String>>;
 
 pub(crate) const UNLIMITED_RETENTION: &str = "-1";
 /// Stands for "unlimited" in the settings that don't allow -1.
 pub(crate) const MAX_DURATION_MS: &str = "9223372036854775807";
-/// The `retention.bytes` of a topic that a restore is writing. It removes nothing, and tells a mirror that the settings are temporary.
-pub(crate) const RESTORING_MARK: &str = "9000000000000000053";
+/// The `retention.bytes` of a topic that a restore of release 0.4.0 is writing. It tells a mirror that the settings are temporary.
+const RESTORING_MARK: &str = "9000000000000000053";
 
 /// These decide which records a topic has, so they are copied even if the value is the broker's.
 const ALWAYS_COPIED: [&str; 11] = [

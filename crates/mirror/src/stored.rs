@@ -1,11 +1,11 @@
 //! A mirror's state in Duramen.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_client::Client;
+use duramen_client::{Client, MirrorList};
 use duramen_types::mirror::{
-    ChangeKind, CursorUpdate, MirrorName, MirrorStatus, PartitionSync, PendingChange, StatusStep, Step,
-    TopicCopy,
+    ChangeKind, CursorUpdate, CycleStep, MirrorName, MirrorStatus, PartitionSync, PendingChange, StatusStep,
+    Step, TopicCopy, acl_topic,
 };
 use duramen_types::{HybridTime, StreamName};
 
@@ -33,6 +33,40 @@ pub struct Status {
     pub is_paused: bool,
     /// The time to which the cluster was last restored or repaired.
     pub(crate) history_start: HybridTime,
+    /// Whether the feature level allows for it. Otherwise a sync point waits for every topic.
+    pub(crate) has_topic_sync_points: bool,
+}
+
+/// The mirrors of a tenant at one time.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct Mirrors {
+    pub statuses: BTreeMap<MirrorName, MirrorStatus>,
+    pub time: HybridTime,
+    /// The time to which the cluster was last restored or repaired, or zero.
+    pub history_start: HybridTime,
+    pub has_topic_sync_points: bool,
+}
+
+impl From<MirrorList> for Mirrors {
+    fn from(list: MirrorList) -> Self {
+        let MirrorList { mirrors, time, history_start, has_topic_sync_points, .. } = list;
+        Self { statuses: mirrors, time, history_start, has_topic_sync_points }
+    }
+}
+
+impl Mirrors {
+    pub(crate) fn status(&self, name: &MirrorName) -> Option<Status> {
+        let stored = self.statuses.get(name)?.clone();
+        Some(Status {
+            time: self.time,
+            state: stored.state(self.time, self.history_start),
+            is_paused: stored.is_paused(self.history_start),
+            history_start: self.history_start,
+            has_topic_sync_points: self.has_topic_sync_points,
+            stored,
+        })
+    }
 }
 
 impl Status {
@@ -40,10 +74,10 @@ impl Status {
         self.stored.is_running(self.time) && !self.is_paused
     }
 
-    /// Fails if this is the mirror of another Kafka cluster.
+    /// Fails if this is the mirror of another Kafka cluster. A mirror that has never reached Kafka has no cluster yet.
     pub(crate) fn check_cluster(&self, found: &str) -> Result {
         let expected = &self.stored.registration.cluster_id;
-        if expected == found {
+        if expected == found || expected.is_empty() {
             Ok(())
         } else {
             Err(Error::ClusterChanged { expected: expected.clone(), found: found.to_owned() })
@@ -68,18 +102,13 @@ impl Mirror {
     }
 
     pub(crate) async fn find(&self, as_of: Option<HybridTime>) -> Result<Option<Status>> {
-        let mut list = self.client.describe_mirrors(as_of).await?;
-        Ok(list.mirrors.remove(&self.name).map(|stored| Status {
-            time: list.time,
-            state: stored.state(list.time, list.history_start),
-            is_paused: stored.is_paused(list.history_start),
-            history_start: list.history_start,
-            stored,
-        }))
+        Ok(Mirrors::from(self.client.describe_mirrors(as_of).await?).status(&self.name))
     }
 
     pub async fn topics(&self, as_of: Option<HybridTime>) -> Result<BTreeMap<StreamName, TopicCopy>> {
-        Ok(self.client.mirrored_topics(&self.name, as_of).await?)
+        let mut topics = self.client.mirrored_topics(&self.name, as_of).await?;
+        topics.remove(&acl_topic(&self.name));
+        Ok(topics)
     }
 
     /// Lets a paused or promoted mirror run again.
@@ -93,6 +122,14 @@ impl Mirror {
 
     pub(crate) async fn note(&self, step: StatusStep) -> Result {
         self.change(Step::Status(step)).await.map(drop)
+    }
+
+    pub(crate) async fn note_cycle(&self, step: CycleStep) -> Result {
+        self.note(StatusStep::Cycle(step)).await
+    }
+
+    pub(crate) async fn fall_behind(&self, topics: BTreeSet<StreamName>) -> Result {
+        if topics.is_empty() { Ok(()) } else { self.note_cycle(CycleStep::FallBehind(topics)).await }
     }
 
     /// Stores cursors and trims, in as many steps as they need.

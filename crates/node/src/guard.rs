@@ -115,6 +115,19 @@ impl Node {
         self.access().verify_scram(from, proof).await
     }
 
+    /// Admits a request of the mirror in this process, which has no token. It must never be called for a request from the network.
+    #[doc(hidden)]
+    pub fn enter_as_own_mirror(&self, request_id: String) -> Guard {
+        let from = SocketAddr::from(([127, 0, 0, 1], 0));
+        Guard(Arc::new(Inner {
+            node: self.clone(),
+            caller: Caller { from, request_id, entrance: Entrance::Clients, lacks_tls: false },
+            token: Ok(Arc::new(Token::of_own_mirror())),
+            call_permit: None,
+            is_counted: AtomicBool::new(false),
+        }))
+    }
+
     /// Like [`Self::enter`], for any kind of identity.
     pub async fn enter_as(&self, caller: Caller, presented: &Presented<'_>) -> Result<Guard> {
         let Admission { token, call_permit } = self.access().authenticate(&caller, presented).await?;

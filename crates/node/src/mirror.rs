@@ -79,6 +79,17 @@ async fn check_may_run(
     if may_run().unwrap_or(generation.is_none()) { Ok(()) } else { Err(not_held(mirror)) }
 }
 
+/// Whether a mirror is about to create a topic of this name.
+pub(crate) fn expects_topic(local: &LocalNode, topic: &StreamRef) -> bool {
+    let state = local.shards.meta().local_state();
+    state.mirrors().statuses().iter().any(|((tenant, _), status)| {
+        *tenant == topic.tenant
+            && status.baselines.contains_key(&topic.name)
+            && !status.promoted.contains(&topic.name)
+            && !status.has_ended
+    })
+}
+
 fn not_held(mirror: &MirrorName) -> Error {
     Error::new(Code::Fenced, format!("mirror {mirror} is paused, promoted, or held by another process"))
 }
@@ -113,10 +124,25 @@ impl Change<'_> {
     }
 
     async fn status(&self) -> Result<HybridTime> {
+        if matches!(self.op.step, Step::Status(StatusStep::Promote { .. })) {
+            self.check_no_topic_counts().await?;
+        }
         let what = format!("mirror {}", self.op.mirror);
         match self.node.catalog.meta(self.with_step(self.op.step.clone()), &what).await {
             Err(error) if error.code == Code::Fenced => Err(not_held(&self.op.mirror)),
             result => Ok(result?.0.applied.time),
+        }
+    }
+
+    /// `duramenctl` 0.4.0 would promote group offsets from after the safe time.
+    async fn check_no_topic_counts(&self) -> Result<()> {
+        let mirrors = describe_mirrors(self.node, &self.op.tenant, None).await?.mirrors;
+        match mirrors.get(&self.op.mirror).and_then(|status| status.cycles.counting().next()) {
+            Some((topic, _)) => Err(Error::new(
+                Code::InvalidArgument,
+                format!("topic {topic} is behind, so this promotion needs duramenctl 0.5.0 or newer"),
+            )),
+            None => Ok(()),
         }
     }
 

@@ -22,6 +22,8 @@ mod listing;
 mod manage;
 mod new_wal;
 mod object;
+#[doc(hidden)]
+pub mod past;
 mod plan;
 mod point;
 mod progress;

@@ -95,6 +95,10 @@ impl Edge {
         self.node.enter_as(caller, &token.with_certificate(origin.certificate.as_deref())).await
     }
 
+    pub(crate) fn enter_as_own_mirror(&self) -> Guard {
+        self.node.enter_as_own_mirror(self.request_id())
+    }
+
     pub(crate) async fn verify_scram(
         &self,
         origin: &Origin,

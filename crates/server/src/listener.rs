@@ -4,6 +4,7 @@ mod accept;
 mod connections;
 mod files;
 mod http;
+mod in_process;
 mod kafka;
 mod request_body;
 mod request_metrics;
@@ -25,6 +26,8 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use self::http::Routers;
+#[doc(hidden)]
+pub use self::in_process::InProcess;
 use self::kafka::KafkaPorts;
 use crate::edge::{Edge, with_authentication};
 #[doc(hidden)]
@@ -174,9 +177,12 @@ impl Listeners {
                     Arc::clone(&kafka_ports).serve(acceptor, is_external, advertised)
                 },
             ));
+            let grpc = crate::grpc::router(&edge).await?;
+            let in_process =
+                InProcess::new(&edge, with_request_metrics(grpc.clone(), Protocol::Grpc, &metrics));
             let client_routers = Routers {
                 http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
-                grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
+                grpc: Some(served(grpc, Port::Clients, Protocol::Grpc)),
                 receive_budget: receive_budget.clone(),
                 unwritten: UnwrittenBytes::default(),
             };
@@ -202,6 +208,7 @@ impl Listeners {
                 clients_address,
                 admin_address,
                 kafka_address,
+                in_process,
                 clients: tokio::spawn(async move {
                     futures::join!(
                         http::serve(clients, client_routers, has_tokens),
@@ -249,6 +256,7 @@ pub struct Serving {
     clients_address: SocketAddr,
     admin_address: SocketAddr,
     kafka_address: Option<SocketAddr>,
+    in_process: InProcess,
     clients: JoinHandle<()>,
     admin: JoinHandle<()>,
     upkeep: JoinHandle<()>,
@@ -270,6 +278,11 @@ impl Serving {
     /// The address of the main Kafka port, if there is one.
     pub const fn kafka(&self) -> Option<SocketAddr> {
         self.kafka_address
+    }
+
+    #[doc(hidden)]
+    pub fn in_process(&self) -> InProcess {
+        self.in_process.clone()
     }
 
     /// Waits until one of the tasks that serve the ports has panicked. The process must exit then. Don't call it after a drain.

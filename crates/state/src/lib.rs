@@ -50,6 +50,8 @@ pub use limits::{
 };
 #[doc(hidden)]
 pub use lineage::{Cancellations, Lineage, Origin, Swap};
+#[doc(hidden)]
+pub use mirror::TopicCopies;
 pub use mirror::{MirroredPartition, Mirrors};
 pub use needed_offsets::NeededOffsets;
 pub use outcome::{Applied, ApplyError, BatchOutcome, ControlResult, Rejection};

@@ -3,14 +3,17 @@
 //! A stream is mirrored while its topic has the setting [`TopicConfig::MIRROR`](duramen_types::kafka::TopicConfig::MIRROR). A partition
 //! gets the settings in the entry that creates it, so no client can write to it first.
 
+mod copies;
+mod cycles;
 mod status;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_types::mirror::{MirrorName, MirrorOp, MirrorStatus, SourceMark, Step};
+use duramen_types::mirror::{CycleStatus, MirrorName, MirrorOp, MirrorStatus, SourceMark, Step};
 use duramen_types::{BatchHeader, CursorName, DecodeError, HybridTime, Reader, StreamId, TenantName, Writer};
 
+pub use self::copies::TopicCopies;
 pub(crate) use self::topics::follow_settings;
 use crate::excerpt::items_of;
 use crate::{ControlResult, Rejection, ShardState};
@@ -95,6 +98,22 @@ impl Mirrors {
             encode_id(&partition.mirror, out.u64(stream.get()));
             partition.mark.encode(out).list(&partition.cursors, |out, name| out.text(name.as_str()))
         });
+    }
+
+    pub(crate) fn has_cycles(&self) -> bool {
+        self.statuses.values().any(|status| status.cycles != CycleStatus::default())
+    }
+
+    /// Encodes the part of each status that needs feature level 4.
+    pub(crate) fn encode_cycles(&self, out: &mut Writer) {
+        self.statuses.values().for_each(|status| _ = status.cycles.encode(out));
+    }
+
+    pub(crate) fn decode_cycles(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        for status in self.statuses.values_mut() {
+            status.cycles = CycleStatus::decode(reader)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {

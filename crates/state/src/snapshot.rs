@@ -6,7 +6,7 @@
 //!      | terms: count, (term u64, first u64)…  | rescued: count, (stream u64, term u64, index u64)…
 //!      | tenants: count, (text, created u64)… | restore points: count, (text, time u64)…
 //!      | streams: count, stream… | windows: count, window… | restores and journal | Kafka state | downtime | restarts | compaction
-//!      | placement | transactions | references | mirrors | record ages | commit history | origins | evicted facts
+//!      | placement | transactions | references | mirrors | record ages | commit history | origins | evicted facts | mirror cycles
 //! window = term u64 | scope | state u8 | ended option u64 | refused u64
 //!        | rescued: count, (stream u64, tenant text, name text, first u64, records u64)…
 //! stream = id u64 | tenant text | name text | config | created u64 | last append u64 | next u64 | trimmed u64
@@ -14,7 +14,7 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! That is version 11. A shard without the last four parts is written as version 10, one without mirrors as 9, one without references as 8,
+//! That is version 11. A shard without the last five parts is written as version 10, one without mirrors as 9, one without references as 8,
 //! and one without transactions as 7.
 //! One without compaction state and a placement map is written as version 6, one without downtime and restarts as version 5, and one
 //! without Kafka state as version 4, which omit those parts.
@@ -142,6 +142,7 @@ impl ShardState {
             self.commit_history.encode(&mut out);
             self.origins.encode(&mut out);
             self.evicted_facts.encode(&mut out);
+            self.mirrors.encode_cycles(&mut out);
         }
         let mut bytes = out.into_bytes();
         let crc = crc32fast::hash(&bytes);
@@ -265,9 +266,11 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
         state.commit_history = CommitHistory::decode(reader)?;
         state.origins = Origins::decode(reader)?;
         state.evicted_facts = EvictedFacts::decode(reader)?;
+        state.mirrors.decode_cycles(reader)?;
         if !needs_version_11(&state) {
-            return reader
-                .invalid("version 11 requires record ages, a commit history, origins or evicted facts");
+            return reader.invalid(
+                "version 11 requires record ages, a commit history, origins, evicted facts or mirror cycles",
+            );
         }
     }
     Ok(state)
@@ -278,6 +281,7 @@ fn needs_version_11(state: &ShardState) -> bool {
         || !state.commit_history.is_empty()
         || !state.origins.is_empty()
         || !state.evicted_facts.is_empty()
+        || state.mirrors.has_cycles()
 }
 
 fn needs_version_7(state: &ShardState) -> bool {

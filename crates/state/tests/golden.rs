@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
+#[path = "golden_tests/mirror_cycles.rs"]
+mod mirror_cycles;
 #[path = "golden_tests/transactions.rs"]
 mod transactions;
 

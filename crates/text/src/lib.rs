@@ -1,6 +1,8 @@
 //! Text that people write and read: times, records as JSON lines, file encodings, variable names and progress bars.
 
 pub mod encoding;
+#[doc(hidden)]
+pub mod escape;
 pub mod jsonl;
 pub mod key_location;
 #[cfg(feature = "progress")]

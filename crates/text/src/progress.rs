@@ -1,11 +1,16 @@
 //! Progress of a long-running command: a bar with rate and ETA on a terminal, and plain lines otherwise.
 
+mod counts;
+
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use duramen_types::{Clock as _, SystemClock, counted};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
+
+#[doc(hidden)]
+pub use self::counts::CountDisplay;
 
 /// How often a plain line is printed.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);

@@ -50,6 +50,9 @@ impl FeatureLevel {
     /// Running nodes follow a cluster restore.
     #[doc(hidden)]
     pub const CLUSTER_RESTORES: Self = Self(4);
+    /// The level from which each topic of a mirror has its own sync point, and a mirror copies ACLs.
+    #[doc(hidden)]
+    pub const TOPIC_SYNC_POINTS: Self = Self(4);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(4);
 

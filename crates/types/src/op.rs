@@ -277,7 +277,7 @@ impl ControlOp {
             Self::Compaction(_) => FeatureLevel::COMPACTION,
             Self::SetPlacement { .. } => FeatureLevel::PLACEMENT,
             Self::Transactions { .. } => FeatureLevel::TRANSACTIONS,
-            Self::Mirror(_) => FeatureLevel::MIRRORING,
+            Self::Mirror(op) => op.feature_level(),
         }
     }
 

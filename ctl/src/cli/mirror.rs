@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use duramen_mirror::{RestoreArgs, TopicPattern};
 use duramen_types::mirror::ChangeKind;
 use duramen_types::{Choice as _, StreamName};
 
@@ -11,11 +12,11 @@ use super::examples;
 
 #[derive(Debug, Subcommand)]
 pub enum MirrorCommand {
-    /// Copy a Kafka cluster's records, group offsets and topic settings until stopped.
+    /// Copy a Kafka cluster's records, group offsets, topic settings and ACLs until stopped.
     ///
-    /// The smallest configuration file has a `name`, and `bootstrap` under `[kafka]`. A second process of the same name waits as a standby.
+    /// The file is a Kafka client's properties, for a mirror named `kafka`, or TOML with a `name` and filters. A second process of the same name waits as a standby.
     #[command(after_help = examples![
-        "duramenctl mirror run prod.toml",
+        "duramenctl mirror run client.properties",
         "# List what it would copy",
         "duramenctl mirror run prod.toml --dry-run",
     ])]
@@ -72,11 +73,13 @@ pub enum MirrorCommand {
         "duramenctl mirror promote prod.toml --all --force",
     ])]
     Promote(PromoteArgs),
-    /// Restore a topic into Kafka, with its settings and group offsets.
+    /// Restore topics into Kafka, with their settings and group offsets, and verify them.
     ///
-    /// The topic need not be mirrored. Repeat the command to continue an interrupted restore.
+    /// A named topic need not be mirrored. Repeat the command to continue an interrupted restore. The exit code is 1 if another producer
+    /// has written to a topic meanwhile.
     #[command(after_help = examples![
-        "duramenctl mirror restore prod.toml orders",
+        "duramenctl mirror restore client.properties orders",
+        "duramenctl mirror restore new.properties '*' --acls --keep-offsets",
         "duramenctl mirror restore prod.toml orders --as-of -2h --as orders-old",
     ])]
     Restore(MirrorRestoreArgs),
@@ -86,9 +89,9 @@ pub enum MirrorCommand {
 pub struct AcceptArgs {
     /// Name or configuration file of the mirror.
     pub mirror: String,
-    /// Topics whose changes to accept.
+    /// Topics whose changes to accept, as names or with the wildcards * and ?.
     #[arg(required = true)]
-    pub topics: Vec<StreamName>,
+    pub topics: Vec<TopicPattern>,
     /// Only kind of change to accept, such as loss, trim or settings [default: all].
     #[arg(long, value_name = "KIND", value_parser = change_kind)]
     pub only: Option<ChangeKind>,
@@ -126,50 +129,14 @@ pub struct PromoteArgs {
 
 #[derive(Debug, Args)]
 pub struct MirrorRestoreArgs {
-    /// Configuration file that names the Kafka cluster to write to.
-    pub file: PathBuf,
-    /// Topic in Duramen.
-    pub topic: StreamName,
+    #[command(flatten)]
+    pub restore: RestoreArgs,
     /// Point in time to restore, such as -2h or 2027-01-31T09:30:00Z [default: now].
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub as_of: Option<String>,
-    /// Name of the topic on Kafka [default: the same name].
-    #[arg(long = "as", value_name = "NAME")]
-    pub new_name: Option<StreamName>,
-    /// Record timestamp at which each partition ends, for a mirror that was lagging. A number is in milliseconds.
-    #[arg(long, value_name = "TIMESTAMP", value_parser = duramen_client::when::parse_millis)]
-    pub before_timestamp: Option<i64>,
-    /// Delete the records that the topic has on Kafka.
-    #[arg(long)]
-    pub truncate: bool,
-    /// Leave the offsets of all groups unchanged.
-    #[arg(long)]
-    pub no_groups: bool,
-    /// Restore even an incomplete copy, and let --truncate delete records that were never copied.
-    #[arg(long)]
-    pub force: bool,
-    /// Number of replicas of a new topic [default: the original number].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..1000))]
-    pub replication_factor: Option<u16>,
-    /// Topic setting to change. An empty value omits the setting.
-    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = setting)]
-    pub settings: Vec<(String, String)>,
-    /// CSV file that gets the new offset of every record.
-    #[arg(long, value_name = "FILE")]
-    pub map: Option<PathBuf>,
-    /// Show the plan, and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Don't ask for confirmation.
-    #[arg(long, short)]
-    pub yes: bool,
 }
 
 fn change_kind(text: &str) -> Result<ChangeKind, String> {
     let names = Vec::from_iter(ChangeKind::ALL.iter().map(|kind| kind.as_str()));
     ChangeKind::parse(text).ok_or_else(|| format!("expected one of {}", names.join(", ")))
-}
-
-fn setting(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("expected NAME=VALUE")
 }

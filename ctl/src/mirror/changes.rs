@@ -35,8 +35,8 @@ fn suggesting_force(error: duramen_mirror::Error) -> CommandError {
 pub async fn accept(args: &AcceptArgs, to: &Connection) -> Result {
     let mirror = open(&connect(to).await?, &args.mirror)?;
     let mut plans = Vec::new();
-    for topic in std::collections::BTreeSet::from_iter(&args.topics) {
-        plans.push(Acceptance::plan(&mirror, topic, args.only).await?);
+    for topic in Acceptance::select(&mirror, &args.topics, args.only).await? {
+        plans.push(Acceptance::plan(&mirror, &topic, args.only).await?);
     }
     if !to.as_json {
         plans.iter().try_for_each(print_acceptance)?;
@@ -112,7 +112,9 @@ pub async fn resume(argument: &str, dry_run: bool, to: &Connection) -> Result {
 pub async fn promote(args: &PromoteArgs, to: &Connection) -> Result {
     let config = Config::read(&args.file)?;
     let mut promotion = Promotion::plan(&connect(to).await?, &config, &args.topics).await?;
-    if !args.force {
+    if args.force {
+        promotion.review_forced().await?;
+    } else {
         promotion.check_can_be_exact()?;
     }
     if !to.as_json {

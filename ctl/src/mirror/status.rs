@@ -1,11 +1,11 @@
 //! `mirror status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_client::{MirrorArchive, when};
 use duramen_mirror::{Mirror, Status};
-use duramen_types::mirror::{ChangeKind, MirrorName, PendingChange};
+use duramen_types::mirror::{ChangeKind, MirrorName, PendingChange, TopicCopy};
 use duramen_types::{HybridTime, StreamName, counted};
 use serde_json::{Value, json};
 
@@ -13,8 +13,10 @@ use super::{Result, name_of};
 use crate::connection::Connection;
 use crate::{connect, output, read};
 
-/// The number of partitions of each topic.
-type Topics = BTreeMap<StreamName, u32>;
+type Topics = BTreeMap<StreamName, TopicCopy>;
+
+/// `--json` lists all of them.
+const MAX_LISTED_BEHIND: usize = 20;
 
 pub async fn show(mirror: Option<&str>, as_of: Option<&str>, to: &Connection) -> Result {
     let as_of = as_of.map(read::parse_as_of).transpose()?;
@@ -34,9 +36,7 @@ pub async fn show(mirror: Option<&str>, as_of: Option<&str>, to: &Connection) ->
             None => client.describe_mirror_archive(false).await?,
         };
         let status = mirror.status(as_of).await?;
-        let topics = Topics::from_iter(
-            mirror.topics(as_of).await?.into_iter().map(|(name, copy)| (name, copy.topic.config.partitions)),
-        );
+        let topics = mirror.topics(as_of).await?;
         if to.as_json {
             output::json(&document(name, &status, &topics, &archive))?
         } else {
@@ -44,6 +44,12 @@ pub async fn show(mirror: Option<&str>, as_of: Option<&str>, to: &Connection) ->
         }
     }
     Ok(())
+}
+
+fn count_groups(topics: &Topics) -> usize {
+    let cursors =
+        topics.values().flat_map(|copy| copy.partitions.values()).flat_map(|partition| &partition.cursors);
+    BTreeSet::from_iter(cursors.filter(|(_, cursor)| cursor.is_mirrored).map(|(name, _)| name)).len()
 }
 
 pub fn change_json(topic: &StreamName, kind: ChangeKind, change: &PendingChange) -> Value {
@@ -59,6 +65,17 @@ fn document(name: &MirrorName, status: &Status, topics: &Topics, archive: &Mirro
         _ => (None, None),
     };
     let pending = stored.pending.iter().map(|((topic, kind), change)| change_json(topic, *kind, change));
+    let behind = stored.cycles.counting().map(|(topic, behind)| {
+        json!({
+            "topic": topic,
+            "state": behind.lag,
+            "since": when::format(behind.counts_since),
+            "sync_point": behind.sync_point.map(when::format),
+            "reason": behind.reason,
+        })
+    });
+    let acls = stored.cycles.acls.as_ref();
+    let partitions = topics.iter().map(|(name, copy)| (name, copy.topic.config.partitions));
     json!({
         "name": name,
         "state": state,
@@ -69,7 +86,12 @@ fn document(name: &MirrorName, status: &Status, topics: &Topics, archive: &Mirro
         "recovery_point_age_seconds": recovery_point.map(|point| time.since(point).as_secs_f64()),
         "archive_error": archive_error,
         "waiting_for": Some(&stored.delay).filter(|delay| !delay.is_empty()),
-        "topics": topics,
+        "topics": BTreeMap::from_iter(partitions),
+        "groups": count_groups(topics),
+        "acls": acls.map(|acls| acls.bindings),
+        "acl_error": acls.map(|acls| &acls.problem).filter(|problem| !problem.is_empty()),
+        "behind": Vec::from_iter(behind),
+        "topic_sync_point": stored.last_cycle().map(when::format),
         "promoted_topics": stored.promoted,
         "pending": Vec::from_iter(pending),
         "skipped": stored.skipped,
@@ -89,13 +111,22 @@ fn with_age(point: HybridTime, now: HybridTime) -> String {
 
 fn print(name: &MirrorName, status: &Status, topics: &Topics, archive: &MirrorArchive) -> Result {
     let stored = &status.stored;
-    let partitions: u64 = topics.values().copied().map(u64::from).sum();
+    let partitions: u64 = topics.values().map(|copy| u64::from(copy.topic.config.partitions)).sum();
     let mut fields = vec![
         ("mirror", format!("{name} ({})", status.state)),
         ("Kafka cluster", stored.registration.cluster_id.clone()),
         ("topics", format!("{}, with {}", topics.len(), counted(partitions, "partition"))),
-        ("sync point", sync_point(status)),
+        ("groups", count_groups(topics).to_string()),
     ];
+    match &stored.cycles.acls {
+        Some(acls) if acls.problem.is_empty() => fields.push(("ACLs", acls.bindings.to_string())),
+        Some(acls) if acls.bindings == 0 => fields.push(("ACLs", format!("not copied: {}", acls.problem))),
+        Some(acls) => {
+            fields.push(("ACLs", format!("{}, no longer updated: {}", acls.bindings, acls.problem)))
+        }
+        None => {}
+    }
+    fields.push(("sync point", sync_point(status)));
     match archive {
         MirrorArchive::Present { recovery_points, error, .. } => {
             let point = recovery_points.get(name).map(|point| with_age(*point, status.time));
@@ -107,17 +138,36 @@ fn print(name: &MirrorName, status: &Status, topics: &Topics, archive: &MirrorAr
         }
         _ => {}
     }
-    if !stored.delay.is_empty() && !stored.has_ended {
+    let behind = Vec::from_iter(stored.cycles.counting());
+    if !stored.delay.is_empty()
+        && !stored.has_ended
+        && !behind.iter().any(|(_, topic)| topic.reason == stored.delay)
+    {
         fields.push(("waiting", stored.delay.clone()));
+    }
+    for (name, topic) in behind.iter().take(MAX_LISTED_BEHIND) {
+        fields.push((
+            "behind",
+            format!("{name} ({} since {}): {}", topic.lag, when::format(topic.counts_since), topic.reason),
+        ));
+    }
+    if behind.len() > MAX_LISTED_BEHIND {
+        fields.push(("behind", counted(behind.len() - MAX_LISTED_BEHIND, "further topic")));
+    }
+    if let Some(point) = stored.last_cycle().filter(|_| !behind.is_empty()) {
+        fields.push(("other topics", format!("complete up to {}", with_age(point, status.time))));
     }
     if !stored.promoted.is_empty() {
         fields.push(("promoted", counted(stored.promoted.len(), "topic")));
     }
     if !stored.losses.is_empty() {
+        let is_accepted =
+            stored.pending.keys().all(|(_, kind)| matches!(kind, ChangeKind::Trim | ChangeKind::Settings));
         let lost = format!(
-            "{} in {}",
+            "{} in {} since the mirror began{}",
             counted(stored.lost_offsets(), "offset"),
-            counted(stored.losses.len(), "partition")
+            counted(stored.losses.len(), "partition"),
+            if is_accepted { ", all accepted" } else { "" }
         );
         fields.push(("never copied", lost));
     }

@@ -16,6 +16,7 @@ use super::cluster::ClusterArgs;
 use super::drill::DrillArgs;
 use super::export::ExportArgs;
 use super::help;
+use super::kafka::KafkaArgs;
 use super::salvage::SalvageArgs;
 
 /// Restore, branch, verify and export a Duramen log from its archive
@@ -93,7 +94,7 @@ pub(crate) struct CommonArgs {
     /// Timeout of each object store request, plus one second per MiB transferred [default: 30]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "SECONDS")]
     pub request_timeout: Option<u64>,
-    /// Maximum attempts per request [default: 6; cluster, branch, hydrate, verify, drill, export, repair and salvage retry for 10 minutes]
+    /// Maximum attempts per request [default: 6; cluster, branch, hydrate, verify, drill, export, kafka, repair and salvage retry for 10 minutes]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "N")]
     pub attempts: Option<u32>,
     /// Allow a target before the retention horizon; the restore works only if the expired segments still exist or were put back
@@ -307,6 +308,7 @@ pub(crate) enum Command {
     },
     Drill(DrillArgs),
     Export(ExportArgs),
+    Kafka(Box<KafkaArgs>),
     /// Print an archive object as JSON
     #[command(after_help = help::SHOW)]
     Show {
@@ -378,6 +380,7 @@ impl Command {
                 | Self::Hydrate { .. }
                 | Self::Verify { .. }
                 | Self::Export(_)
+                | Self::Kafka(_)
                 | Self::Repair { .. }
                 | Self::Salvage(_)
         )

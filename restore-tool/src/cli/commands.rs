@@ -18,8 +18,8 @@ use super::print::PlanDetails;
 use super::progress::Progress;
 use super::topics::{self, WithTopics};
 use super::{
-    CommandError, CommandOutcome, EXIT_FAILED, branch, branch_selection, cluster, drill, export, print,
-    salvage,
+    CommandError, CommandOutcome, EXIT_FAILED, branch, branch_selection, cluster, drill, export, kafka,
+    print, salvage,
 };
 
 type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
@@ -108,6 +108,7 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
         }
         Command::Branch(args) => branch::run(&store, &common, args, now).await,
         Command::Cluster(args) => Box::pin(cluster::run(&store, &common, args, now)).await,
+        Command::Kafka(args) => Box::pin(kafka::run(&store, &args, now, common.json)).await,
         Command::Drill(args) => drill::run(&store, &common, args, now).await,
         Command::Hydrate {
             on,

@@ -14,6 +14,8 @@ Examples:
   duramen-restore branch before-the-incident --as-of -15m
   # Download a branch into a data directory
   duramen-restore hydrate --to /var/lib/duramen --latest
+  # Restore the backup of a Kafka cluster into a new one
+  duramen-restore kafka new.properties '*' --acls
 
 Exit codes:
   0  success

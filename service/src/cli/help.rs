@@ -22,6 +22,8 @@ All settings are described in docs/reference/configuration.md.
 Examples:
   duramen serve --data ./data --archive ./archive
   duramen serve --data /var/lib/duramen --archive s3://bucket/prefix --set archive.segment_age=10s
+  # Back up a Kafka cluster
+  duramen serve --data ./data --archive s3://bucket/kafka --mirror client.properties
   # Check a configuration file without starting a node
   duramen serve --config /etc/duramen/duramen.toml --validate";
 

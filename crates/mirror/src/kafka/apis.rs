@@ -1,6 +1,6 @@
 //! The requests that the client sends, with their versions and the layouts of their responses.
 //!
-//! Each range has a version of Kafka 2.2 and one of Kafka 4. None has a response with tagged fields that the codec knows, because the codec
+//! Each range has a version of Kafka 4, and all but IncrementalAlterConfigs one of Kafka 2.2. None has a response with tagged fields that the codec knows, because the codec
 //! ignores their stated size, and would then read counts that the layout hasn't checked.
 
 use std::ops::RangeInclusive;
@@ -68,12 +68,16 @@ apis! {
     ListGroups(ListGroupsRequest) 2..=4 => [Fixed(6), Structs(&[Text, Text, Since(4, &Text)])];
     DescribeGroups(DescribeGroupsRequest) 2..=2 =>
         [Fixed(4), Structs(&[Fixed(2), Text, Text, Text, Text, Structs(&[Text, Text, Text, Blob, Blob])])];
-    DeleteGroups(DeleteGroupsRequest) 1..=1 => [Fixed(4), Structs(&[Text, Fixed(2)])];
     FindCoordinator(FindCoordinatorRequest) 2..=2 => [Fixed(6), Text, Fixed(4), Text, Fixed(4)];
     OffsetFetch(OffsetFetchRequest) 5..=5 => [Fixed(4), Structs(&[Text, Structs(&[Fixed(16), Text, Fixed(2)])]), Fixed(2)];
     OffsetCommit(OffsetCommitRequest) 6..=6 => [Fixed(4), Structs(&[Text, Structs(&[Fixed(6)])])];
     DescribeConfigs(DescribeConfigsRequest) 2..=2 => [Fixed(4), Structs(&[Fixed(2), Text, Fixed(1), Text, Structs(SETTING)])];
     AlterConfigs(AlterConfigsRequest) 1..=1 => [Fixed(4), Structs(&[Fixed(2), Text, Fixed(1), Text])];
+    IncrementalAlterConfigs(IncrementalAlterConfigsRequest) 0..=0 => [Fixed(4), Structs(&[Fixed(2), Text, Fixed(1), Text])];
+    DescribeAcls(DescribeAclsRequest) 1..=1 =>
+        [Fixed(6), Text, Structs(&[Fixed(1), Text, Fixed(1), Structs(&[Text, Text, Fixed(2)])])];
+    CreateAcls(CreateAclsRequest) 1..=1 => [Fixed(4), Structs(&[Fixed(2), Text])];
+    DeleteTopics(DeleteTopicsRequest) 3..=3 => [Fixed(4), Structs(&[Text, Fixed(2)])];
     CreateTopics(CreateTopicsRequest) 3..=4 => [Fixed(4), Structs(&[Text, Fixed(2), Text])];
     DeleteRecords(DeleteRecordsRequest) 1..=1 => [Fixed(4), Structs(&[Text, Structs(&[Fixed(14)])])];
     InitProducerId(InitProducerIdRequest) 1..=1 => [Fixed(16)];

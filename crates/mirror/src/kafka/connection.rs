@@ -9,13 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::Encodable as _;
+use rustls::ProtocolVersion;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::apis::{Api, Needed, decode};
 use super::{check, sasl, text, tls};
-use crate::config::KafkaConfig;
+use crate::config::{KafkaConfig, Security, Tls};
 use crate::{Error, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,22 +45,31 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(super) async fn open(config: &KafkaConfig, address: &str) -> Result<Self> {
-        let opened = timeout(CONNECT_TIMEOUT, Self::negotiate(config, address)).await;
+        let Security { tls, login } = Security::load(config)?;
+        let opened = timeout(CONNECT_TIMEOUT, Self::negotiate(tls, address)).await;
         let mut connection = opened.map_err(|_| failed(address, &io::ErrorKind::TimedOut.into()))??;
         let start = Instant::now();
-        let lifetime = sasl::authenticate(&mut connection, config).await?;
+        let lifetime = sasl::authenticate(&mut connection, login).await?;
         connection.expires = lifetime.and_then(|lifetime| start.checked_add(lifetime / 4 * 3));
         Ok(connection)
     }
 
-    async fn negotiate(config: &KafkaConfig, address: &str) -> Result<Self> {
+    async fn negotiate(tls: Option<Tls>, address: &str) -> Result<Self> {
         let plain = TcpStream::connect(address).await.map_err(|error| failed(address, &error))?;
         plain.set_nodelay(true).map_err(|error| failed(address, &error))?;
-        let socket: Box<dyn Socket> = match config.tls {
-            true => Box::new(
-                tls::connect(config, address, plain)?.await.map_err(|error| failed(address, &error))?,
-            ),
-            false => Box::new(plain),
+        let socket: Box<dyn Socket> = match tls {
+            Some(tls) => {
+                let requires_tls_1_3 = tls.requires_tls_1_3;
+                let stream =
+                    tls::connect(tls, address, plain)?.await.map_err(|error| failed(address, &error))?;
+                if requires_tls_1_3 && stream.get_ref().1.protocol_version() != Some(ProtocolVersion::TLSv1_3)
+                {
+                    let reason = "it doesn't offer TLS 1.3, which ssl.enabled.protocols requires".to_owned();
+                    return Err(Error::Authentication { address: address.to_owned(), reason });
+                }
+                Box::new(stream)
+            }
+            None => Box::new(plain),
         };
         let mut connection = Self {
             address: address.to_owned(),
@@ -145,7 +155,13 @@ fn failed(address: &str, error: &io::Error) -> Error {
     let address = address.to_owned();
     match (error.kind(), error.get_ref()) {
         (_, Some(cause)) if cause.is::<rustls::Error>() => {
-            Error::Authentication { address, reason: format!("TLS: {cause}") }
+            let text = cause.to_string();
+            let reason = if text.contains("UnsupportedCertVersion") {
+                "TLS: its certificate has X.509 version 1, which needs a properties file that names a trust store".to_owned()
+            } else {
+                format!("TLS: {text}")
+            };
+            Error::Authentication { address, reason }
         }
         (io::ErrorKind::UnexpectedEof, _) => {
             Error::Unreachable { address, reason: "it has closed the connection".to_owned() }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Buf as _;
 use duramen_types::batch::{FetchedBatch, Record};
-use duramen_types::{Offset, ProducerId};
+use duramen_types::{Offset, Producer, ProducerId};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
@@ -14,7 +15,10 @@ use super::{Kafka, Leader, Partition, by_topic, check, offset, omitted};
 use crate::error::retry;
 use crate::{Error, Result};
 
+const READ_UNCOMMITTED: i8 = 0;
 const READ_COMMITTED: i8 = 1;
+/// Where a batch header has its producer id, epoch and first sequence number.
+const PRODUCER_POSITION: usize = 43;
 /// Waiting for this much keeps the number of requests and of log entries low.
 const MIN_BYTES: i32 = 1 << 20;
 
@@ -104,6 +108,39 @@ pub(crate) fn parse(response: FetchResponse) -> Result<BTreeMap<Partition, Resul
         }
     }
     Ok(all)
+}
+
+/// Fetches the next batches of one partition, including those of open and aborted transactions.
+pub(crate) async fn uncommitted(
+    kafka: &Kafka,
+    leader: &Leader,
+    partition: &Partition,
+    from: Offset,
+) -> Result<VecDeque<FetchedBatch>> {
+    let request = request([(partition, leader.epoch, from)], MIN_BYTES, Duration::ZERO);
+    let response = kafka.call(&leader.address, &request.with_isolation_level(READ_UNCOMMITTED)).await?;
+    check(response.error_code, None, format_args!("a fetch"))?;
+    let data = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
+    let data = data.ok_or_else(|| omitted(partition))?;
+    check(data.error_code, None, format_args!("the fetch of {partition}"))?;
+    let mut records = data.records.unwrap_or_default();
+    let mut batches = VecDeque::new();
+    while let Some(batch) = FetchedBatch::take(&mut records)? {
+        if batch.offsets.end > from {
+            batches.push_back(batch);
+        }
+    }
+    Ok(batches)
+}
+
+/// The idempotent producer of a batch, with the sequence number of its first record.
+pub(crate) fn producer_of(batch: &FetchedBatch) -> Option<Producer> {
+    let mut header = batch.bytes.get(PRODUCER_POSITION..)?;
+    Some(Producer {
+        id: ProducerId::new(header.try_get_i64().ok()?.try_into().ok()?),
+        epoch: header.try_get_u16().ok()?,
+        sequence: header.try_get_u32().ok()?,
+    })
 }
 
 /// Reads the committed records of one partition, with retries.

@@ -13,8 +13,8 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DescribeGroupsRequest, FindCoordinatorRequest, GroupId, ListGroupsRequest,
-    OffsetCommitRequest, OffsetFetchRequest,
+    DescribeGroupsRequest, FindCoordinatorRequest, GroupId, ListGroupsRequest, OffsetCommitRequest,
+    OffsetFetchRequest,
 };
 
 use super::metadata::address;
@@ -177,14 +177,6 @@ impl<'a> Group<'a> {
             }
             None => Ok(()),
         }
-    }
-
-    pub(crate) async fn delete(&self) -> Result {
-        let response = self
-            .kafka
-            .call(&self.coordinator, &DeleteGroupsRequest::default().with_groups_names(vec![self.id()]))
-            .await?;
-        response.results.iter().try_for_each(|result| self.check(result.error_code, "the deletion"))
     }
 }
 

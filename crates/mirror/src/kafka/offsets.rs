@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use duramen_types::Offset;
-use futures::future::try_join_all;
+use duramen_types::{Offset, StreamName};
+use futures::future::{join_all, try_join_all};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -11,7 +11,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{ListOffsetsRequest, OffsetForLeaderEpochRequest};
 
 use super::{Connection, Kafka, Metadata, Partition, by_topic, check, offset, omitted};
-use crate::Result;
+use crate::{Error, Result};
 
 /// The replica id of a client.
 const CONSUMER: i32 = -1;
@@ -41,6 +41,43 @@ pub(crate) async fn list(
     Ok(try_join_all(lists).await?.into_iter().flatten().collect())
 }
 
+/// Like [`list`], for all partitions of these topics. An error affects only the topics that it concerns.
+pub(crate) async fn list_by_topic<'a>(
+    kafka: &Kafka,
+    metadata: &Metadata,
+    topics: impl IntoIterator<Item = &'a StreamName>,
+    bound: Bound,
+) -> (Offsets, BTreeMap<StreamName, Error>) {
+    let mut failed = BTreeMap::new();
+    let mut partitions = Vec::new();
+    for name in topics {
+        match metadata.partitions([name]) {
+            Ok(own) => partitions.extend(own),
+            Err(error) => _ = failed.insert(name.clone(), error),
+        }
+    }
+    let mut by_leader = BTreeMap::<_, Vec<_>>::new();
+    for partition in &partitions {
+        match metadata.leader(partition) {
+            Ok(leader) => by_leader.entry(&leader.address).or_default().push((partition, leader.epoch)),
+            Err(error) => _ = failed.insert(partition.topic.clone(), error),
+        }
+    }
+    let responses = join_all(by_leader.iter().map(|(address, led)| ask(kafka, address, led, bound))).await;
+    let mut offsets = Offsets::new();
+    for (led, mut response) in by_leader.values().zip(responses) {
+        for (partition, _) in led {
+            let found = response.as_mut().map_err(|error| error.clone()).and_then(|all| take(all, partition));
+            match found {
+                Ok(offset) => _ = offsets.insert((*partition).clone(), offset),
+                Err(error) => _ = failed.insert(partition.topic.clone(), error),
+            }
+        }
+    }
+    offsets.retain(|partition, _| !failed.contains_key(&partition.topic));
+    (offsets, failed)
+}
+
 /// Asks one broker for the offset of each partition at `bound`. Each partition comes with the epoch in which the broker must lead it.
 pub(crate) async fn list_at(
     kafka: &Kafka,
@@ -48,6 +85,20 @@ pub(crate) async fn list_at(
     partitions: &[(&Partition, i32)],
     bound: Bound,
 ) -> Result<Offsets> {
+    let mut found = ask(kafka, address, partitions, bound).await?;
+    partitions.iter().map(|&(partition, _)| Ok((partition.clone(), take(&mut found, partition)?))).collect()
+}
+
+fn take(response: &mut BTreeMap<Partition, Result<Offset>>, partition: &Partition) -> Result<Offset> {
+    response.remove(partition).unwrap_or_else(|| Err(omitted(partition)))
+}
+
+async fn ask(
+    kafka: &Kafka,
+    address: &str,
+    partitions: &[(&Partition, i32)],
+    bound: Bound,
+) -> Result<BTreeMap<Partition, Result<Offset>>> {
     let items = partitions.iter().map(|&(partition, epoch)| {
         let item = ListOffsetsPartition::default().with_partition_index(partition.number());
         (partition, item.with_current_leader_epoch(epoch).with_timestamp(bound as i64))
@@ -56,18 +107,17 @@ pub(crate) async fn list_at(
         .map(|(name, items)| ListOffsetsTopic::default().with_name(name).with_partitions(items));
     let request =
         ListOffsetsRequest::default().with_replica_id(CONSUMER.into()).with_topics(topics.collect());
-    let mut found = Offsets::new();
+    let mut found = BTreeMap::new();
     for topic in kafka.call(address, &request).await?.topics {
         for item in topic.partitions {
             let Some(partition) = Partition::parse(&topic.name, item.partition_index) else { continue };
-            check(item.error_code, None, format_args!("the request for the offsets of {partition}"))?;
-            found.extend(offset(item.offset).map(|offset| (partition, offset)));
+            let result =
+                check(item.error_code, None, format_args!("the request for the offsets of {partition}"))
+                    .and_then(|()| offset(item.offset).ok_or_else(|| omitted(&partition)));
+            found.insert(partition, result);
         }
     }
-    partitions
-        .iter()
-        .map(|(partition, _)| found.remove_entry(*partition).ok_or_else(|| omitted(partition)))
-        .collect()
+    Ok(found)
 }
 
 /// The leader's latest epoch that is not after the requested one, and its end. It is `None` if the leader knows no such epoch.

@@ -1,5 +1,6 @@
 //! Signs a connection in with PLAIN, SCRAM or OAUTHBEARER (RFC 7628), which MSK IAM uses too.
 
+use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde_json::Value;
 use url::form_urlencoded::Serializer;
 
 use super::{Connection, msk, text, tls};
-use crate::config::{KafkaConfig, Sasl, read_text};
+use crate::config::{Credentials, Login, TokenSource, read_text};
 use crate::{Error, Result};
 
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,39 +24,28 @@ pub(super) type TokenResult = std::result::Result<String, Box<dyn StdError>>;
 /// Returns the session's lifetime, if the broker limits it.
 pub(super) async fn authenticate(
     connection: &mut Connection,
-    config: &KafkaConfig,
+    login: Option<Login>,
 ) -> Result<Option<Duration>> {
-    let mut login = Login { connection, config };
-    let last = match config.sasl {
+    let mut exchange = Exchange { connection };
+    let last = match login {
         None => return Ok(None),
-        Some(Sasl::Plain) => login.plain().await?,
-        Some(Sasl::ScramSha256) => login.scram(Mechanism::Sha256).await?,
-        Some(Sasl::ScramSha512) => login.scram(Mechanism::Sha512).await?,
-        Some(Sasl::Oauthbearer | Sasl::MskIam) => login.bearer().await?,
+        Some(Login::Plain(credentials)) => exchange.plain(&credentials).await?,
+        Some(Login::Scram(mechanism, credentials)) => exchange.scram(mechanism, &credentials).await?,
+        Some(Login::Bearer { source, extensions }) => exchange.bearer(&source, &extensions).await?,
     };
     Ok(u64::try_from(last.session_lifetime_ms).ok().filter(|millis| *millis > 0).map(Duration::from_millis))
 }
 
-struct Login<'a> {
+struct Exchange<'a> {
     connection: &'a mut Connection,
-    config: &'a KafkaConfig,
 }
 
-impl Login<'_> {
+impl Exchange<'_> {
     fn failed(&self, reason: impl std::fmt::Display) -> Error {
         Error::Authentication {
             address: self.connection.address.clone(),
             reason: format!("{:.500}", reason.to_string()),
         }
-    }
-
-    fn user(&self) -> &str {
-        self.config.username.as_deref().unwrap_or_default()
-    }
-
-    fn password(&self) -> Result<String> {
-        let password = self.config.password_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
-        Ok(password.trim_end_matches(['\r', '\n']).to_owned())
     }
 
     async fn select(&mut self, mechanism: &str) -> Result {
@@ -83,17 +73,24 @@ impl Login<'_> {
         }
     }
 
-    async fn plain(&mut self) -> Result<SaslAuthenticateResponse> {
+    async fn plain(
+        &mut self,
+        Credentials { user, password }: &Credentials,
+    ) -> Result<SaslAuthenticateResponse> {
         self.select("PLAIN").await?;
-        self.send(format!("\0{}\0{}", self.user(), self.password()?)).await
+        self.send(format!("\0{user}\0{password}")).await
     }
 
-    async fn scram(&mut self, mechanism: Mechanism) -> Result<SaslAuthenticateResponse> {
+    async fn scram(
+        &mut self,
+        mechanism: Mechanism,
+        credentials: &Credentials,
+    ) -> Result<SaslAuthenticateResponse> {
         self.select(mechanism.name()).await?;
-        let exchange = ClientExchange::new(mechanism, self.user());
+        let exchange = ClientExchange::new(mechanism, &credentials.user);
         let challenge = self.send(exchange.first_message()).await?.auth_bytes;
         let (proof, expected) =
-            exchange.respond(&challenge, &self.password()?).map_err(|error| self.failed(error))?;
+            exchange.respond(&challenge, &credentials.password).map_err(|error| self.failed(error))?;
         let last = self.send(proof).await?;
         match last.auth_bytes.starts_with(expected.as_bytes()) {
             true => Ok(last),
@@ -101,8 +98,12 @@ impl Login<'_> {
         }
     }
 
-    async fn bearer(&mut self) -> Result<SaslAuthenticateResponse> {
-        let token = tokio::time::timeout(TOKEN_TIMEOUT, self.token())
+    async fn bearer(
+        &mut self,
+        source: &TokenSource,
+        extensions: &BTreeMap<String, String>,
+    ) -> Result<SaslAuthenticateResponse> {
+        let token = tokio::time::timeout(TOKEN_TIMEOUT, token(source))
             .await
             .unwrap_or_else(|elapsed| Err(elapsed.into()));
         let token = token.map_err(|error| {
@@ -112,8 +113,7 @@ impl Login<'_> {
             self.failed(format!("can't get a token: {}", causes.join(": ")))
         })?;
         self.select("OAUTHBEARER").await?;
-        let extensions =
-            Vec::from_iter(self.config.extensions.iter().map(|(name, value)| format!("{name}={value}\x01")));
+        let extensions = Vec::from_iter(extensions.iter().map(|(name, value)| format!("{name}={value}\x01")));
         let response =
             self.send(format!("n,,\x01auth=Bearer {}\x01{}\x01", token.trim(), extensions.concat())).await?;
         // A rejection arrives as a further challenge.
@@ -123,51 +123,57 @@ impl Login<'_> {
             Err(self.failed(String::from_utf8_lossy(&response.auth_bytes)))
         }
     }
+}
 
-    async fn token(&self) -> TokenResult {
-        match (&self.config.token_file, &self.config.token_url) {
-            (Some(file), _) => Ok(read_text(file)?),
-            (_, Some(url)) => self.request_token_with_retries(url).await,
-            _ => Box::pin(msk::token(self.config.region.as_deref().unwrap_or_default())).await,
-        }
-    }
-
-    async fn request_token_with_retries(&self, url: &str) -> TokenResult {
-        for delay in TOKEN_RETRY_DELAYS {
-            match self.request_token(url).await {
-                Err(error) if error.downcast_ref().is_some_and(may_pass) => tokio::time::sleep(delay).await,
-                result => return result,
+async fn token(source: &TokenSource) -> TokenResult {
+    match source {
+        TokenSource::Text(token) => Ok(token.clone()),
+        TokenSource::File(file) => Ok(read_text(file)?),
+        TokenSource::Msk { region } => Box::pin(msk::token(region)).await,
+        TokenSource::Endpoint { url, credentials, scope, trusted } => {
+            let client = reqwest::Client::builder()
+                .tls_backend_preconfigured(tls::for_token_endpoint(trusted)?)
+                .build()?;
+            let request = || request_token(&client, url, credentials, scope.as_deref());
+            for delay in TOKEN_RETRY_DELAYS {
+                match request().await {
+                    Err(error) if error.downcast_ref().is_some_and(may_pass) => {
+                        tokio::time::sleep(delay).await
+                    }
+                    result => return result,
+                }
             }
+            request().await
         }
-        self.request_token(url).await
     }
+}
 
-    /// The client credentials grant of OAuth 2.
-    async fn request_token(&self, url: &str) -> TokenResult {
-        let scope = self.config.scope.iter().map(|scope| ("scope", scope));
-        let form = Serializer::new(String::new())
-            .append_pair("grant_type", "client_credentials")
-            .extend_pairs(scope)
-            .finish();
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls::for_token_endpoint(self.config)?)
-            .build()?;
-        let request = client.post(url).basic_auth(self.user(), Some(self.password()?));
-        let mut response = request
-            .header("content-type", "application/x-www-form-urlencoded")
-            .body(form)
-            .send()
-            .await?
-            .error_for_status()?;
-        let mut body = Vec::new();
-        while body.len() < MAX_TOKEN_RESPONSE_BYTES
-            && let Some(chunk) = response.chunk().await?
-        {
-            body.extend(chunk);
-        }
-        let document: Value = serde_json::from_slice(&body)?;
-        Ok(document["access_token"].as_str().ok_or("the response has no access_token")?.to_owned())
+/// The client credentials grant of OAuth 2.
+async fn request_token(
+    client: &reqwest::Client,
+    url: &str,
+    credentials: &Credentials,
+    scope: Option<&str>,
+) -> TokenResult {
+    let form = Serializer::new(String::new())
+        .append_pair("grant_type", "client_credentials")
+        .extend_pairs(scope.map(|scope| ("scope", scope)))
+        .finish();
+    let request = client.post(url).basic_auth(&credentials.user, Some(&credentials.password));
+    let mut response = request
+        .header("content-type", "application/x-www-form-urlencoded")
+        .body(form)
+        .send()
+        .await?
+        .error_for_status()?;
+    let mut body = Vec::new();
+    while body.len() < MAX_TOKEN_RESPONSE_BYTES
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend(chunk);
     }
+    let document: Value = serde_json::from_slice(&body)?;
+    Ok(document["access_token"].as_str().ok_or("the response has no access_token")?.to_owned())
 }
 
 /// Whether the same request to a token endpoint may succeed later.

@@ -8,19 +8,23 @@ use kafka_protocol::messages::alter_configs_request::{AlterConfigsResource, Alte
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::incremental_alter_configs_request as incremental;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    AlterConfigsRequest, CreateTopicsRequest, DeleteRecordsRequest, DescribeConfigsRequest, ProduceRequest,
+    AlterConfigsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    DescribeConfigsRequest, IncrementalAlterConfigsRequest, ProduceRequest,
 };
 
 use super::{Kafka, Partition, check, offset, omitted, text, topic_name};
-use crate::Result;
-use crate::settings::{Settings, standard_value};
+use crate::settings::{Changes, Settings, standard_value};
+use crate::{Error, Result};
 
 const TOPIC_RESOURCE: i8 = 2;
 const SET_ON_TOPIC: i8 = 1;
 const TOPICS_PER_REQUEST: usize = 200;
 const TIMEOUT_MS: i32 = 30_000;
+const SET: i8 = 0;
+const DELETE: i8 = 1;
 const ALL_REPLICAS: i16 = -1;
 
 /// The effective settings for which `keep` is true. It gets each name, and whether the topic overrides the broker's value.
@@ -91,8 +95,47 @@ pub(crate) async fn create(kafka: &Kafka, controller: &str, new: &NewTopic<'_>) 
     )
 }
 
-/// Replaces all of the topic's own settings.
-pub(crate) async fn configure(
+pub(crate) async fn delete(kafka: &Kafka, controller: &str, name: &StreamName) -> Result {
+    let request =
+        DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]).with_timeout_ms(TIMEOUT_MS);
+    let result = kafka.call(controller, &request).await?.responses.pop().ok_or_else(|| omitted(name))?;
+    check(result.error_code, None, format_args!("the deletion of topic {name}"))
+}
+
+/// Names only the changed settings if the broker allows that, because hosted services reject even an unchanged value of some.
+pub(crate) async fn alter(
+    kafka: &Kafka,
+    broker: &str,
+    name: &StreamName,
+    changes: &Changes,
+    dry_run: bool,
+) -> Result {
+    let items = changes.iter().map(|(name, value)| {
+        incremental::AlterableConfig::default()
+            .with_name(text(name))
+            .with_config_operation(if value.is_some() { SET } else { DELETE })
+            .with_value(value.as_deref().map(text))
+    });
+    let resource = incremental::AlterConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(name.as_str()))
+        .with_configs(items.collect());
+    let request =
+        IncrementalAlterConfigsRequest::default().with_resources(vec![resource]).with_validate_only(dry_run);
+    let result = match kafka.call(broker, &request).await {
+        Err(Error::Unsupported { .. }) => {
+            let mut own = settings(kafka, broker, std::slice::from_ref(name), |_, is_own| is_own).await?;
+            let mut own = own.remove(name).ok_or_else(|| omitted(name))??;
+            own.retain(|name, _| !changes.contains_key(name));
+            own.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+            return replace_settings(kafka, broker, name, &own, dry_run).await;
+        }
+        response => response?.responses.pop().ok_or_else(|| omitted(name))?,
+    };
+    check(result.error_code, result.error_message.as_ref(), format_args!("the settings of topic {name}"))
+}
+
+async fn replace_settings(
     kafka: &Kafka,
     broker: &str,
     name: &StreamName,

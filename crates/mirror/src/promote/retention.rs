@@ -10,7 +10,7 @@ use duramen_types::mirror::{ChangeKind, PartitionCopy, TopicCopy};
 use duramen_types::{HybridTime, Offset, ReadView, StreamName};
 use tokio::time::timeout;
 
-use crate::coverage::is_late;
+use crate::coverage::stalled_for;
 use crate::settings::{RETENTION_BYTES, RETENTION_MS, limit};
 use crate::{Result, Status};
 
@@ -34,8 +34,8 @@ pub(super) async fn needs_unlimited_retention(
     if !config.allows_deletion() {
         return false;
     }
-    let age = status.stored.sync_age(status.time);
-    if is_late(status) && age_limit(config).is_some_and(|retention| age > retention / 10) {
+    if stalled_for(status, topic).zip(age_limit(config)).is_some_and(|(age, retention)| age > retention / 10)
+    {
         return true;
     }
     for (index, stored) in &copy.partitions {

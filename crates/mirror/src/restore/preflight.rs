@@ -13,11 +13,14 @@ use kafka_protocol::messages::{
     ProduceRequest,
 };
 
-use super::Restore;
-use super::target::{Phase, Target};
+use super::job::TopicRestore;
+use super::progress::{Mode, Phase};
+use super::target::{Target, suggesting_other_settings};
+use super::topic_settings::{self, TopicSettings};
 use crate::error::retry;
 use crate::kafka::groups::Group;
-use crate::kafka::{Needed, Partition, topics};
+use crate::kafka::{self, Kafka, Needed, Partition, topics};
+use crate::settings::{Changes, RETENTION_MS};
 use crate::{Error, Result};
 
 /// No topic has a partition with this index.
@@ -37,37 +40,58 @@ const APIS: [Needed; 11] = [
     Needed::of::<ProduceRequest>(),
 ];
 
-pub(super) async fn check_apis(target: &Target) -> Result {
-    retry(async || target.kafka.require(&APIS).await).await
+pub(super) async fn check_apis(kafka: &Kafka) -> Result {
+    retry(async || kafka.require(&APIS).await).await
 }
 
-/// Also gets the producer id of a new restore.
-pub(super) async fn check(restore: &mut Restore) -> Result {
-    let Restore { target, plan, progress, groups, .. } = restore;
+/// Returns a new producer's id and epoch.
+pub(super) async fn new_producer(kafka: &Kafka) -> Result<(u64, u16)> {
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    retry(async || {
+        let producer = kafka.call(&kafka.metadata(Some(&[])).await?.origin, &request).await?;
+        kafka::check(producer.error_code, None, format_args!("the request for a producer id"))?;
+        Ok((producer.producer_id.cast_unsigned(), producer.producer_epoch.cast_unsigned()))
+    })
+    .await
+}
+
+pub(super) async fn check(restore: &TopicRestore) -> Result {
+    let TopicRestore { target, plan, groups, .. } = restore;
+    if restore.phase() > Phase::Verified {
+        return Ok(());
+    }
     target.create(plan, true).await?;
     check_may_write(target).await?;
     if plan.replication_factor.is_some() {
         check_may_configure(target).await?;
-    } else if progress.phase == Phase::Records {
-        let mut settings = plan.settings.clone();
-        settings.extend(target.temporary_settings().await?);
-        target
-            .retry(async |metadata| {
-                topics::configure(&target.kafka, &metadata.origin, &target.name, &settings, true).await
-            })
-            .await?;
+    } else {
+        check_settings(restore).await.map_err(suggesting_other_settings)?;
     }
     for group in groups.keys().chain([&target.progress_group()]) {
         check_may_commit(target, group).await?;
     }
-    if !plan.is_resumed {
-        (progress.producer_id, progress.producer_epoch) = target.new_producer().await?;
-    }
     Ok(())
 }
 
+/// For a topic that exists.
+async fn check_settings(restore: &TopicRestore) -> Result {
+    let settings = TopicSettings(&restore.target);
+    let mut progress = restore.progress.borrow().topic.clone();
+    settings.validate(topic_settings::at_end(&progress)).await?;
+    if progress.mode == Mode::Append || progress.phase == Phase::Verified {
+        return Ok(());
+    }
+    match settings.validate(topic_settings::while_writing(&progress)).await {
+        Err(error) if topic_settings::is_refusal(&error) && restore.may_keep_compaction() => {
+            progress.keeps_compaction = true;
+            settings.validate(topic_settings::while_writing(&progress)).await
+        }
+        result => result,
+    }
+}
+
 /// Ignores every error but a denial, because the request was meant to fail.
-fn only_denial<T>(result: Result<T>) -> Result {
+pub(super) fn only_denial<T>(result: Result<T>) -> Result {
     match result {
         Err(error) if error.is_denied() => Err(error),
         _ => Ok(()),
@@ -88,13 +112,16 @@ async fn check_may_configure(target: &Target) -> Result {
     target
         .retry(async |metadata| {
             let broker = &metadata.origin;
-            only_denial(target.settings_at(broker, |_, _| false).await)?;
-            only_denial(topics::configure(&target.kafka, broker, &target.name, &BTreeMap::new(), true).await)
+            let names = std::slice::from_ref(&target.name);
+            let mut described = topics::settings(&target.kafka, broker, names, |_, _| false).await?;
+            only_denial(described.remove(&target.name).transpose())?;
+            let change = Changes::from([(RETENTION_MS.to_owned(), None)]);
+            only_denial(topics::alter(&target.kafka, broker, &target.name, &change, true).await)
         })
         .await
 }
 
-async fn check_may_commit(target: &Target, group: &str) -> Result {
+pub(super) async fn check_may_commit(target: &Target, group: &str) -> Result {
     let nothing = CommittedOffset { offset: Offset::ZERO, metadata: String::new() };
     let offsets = BTreeMap::from([(Partition::new(&target.name, NO_PARTITION), nothing)]);
     let commit = target.retry(async |metadata| {

@@ -7,32 +7,20 @@ use duramen_types::Offset;
 use duramen_types::mirror::TopicCopy;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::job::CONCURRENT_PARTITIONS;
 use super::target::Target;
 use crate::Result;
 use crate::check::records::{Comparison, Extent};
-use crate::kafka::Partition;
-
-const CONCURRENT_PARTITIONS: usize = 16;
 
 /// An upper bound of their offsets. A stopped mirror has not noticed a divergence, so this compares the last copied records too.
-pub(super) async fn count_uncopied(
-    client: &Client,
-    target: &Target,
-    copy: Option<&TopicCopy>,
-) -> Result<u64> {
+pub(super) async fn count_uncopied(client: &Client, target: &Target, copy: &TopicCopy) -> Result<u64> {
     let bounds = target.bounds().await?;
-    let Some(copy) = copy else {
-        return Ok(bounds
-            .values()
-            .map(|offsets| offsets.end.since(offsets.start))
-            .fold(0, u64::saturating_add));
-    };
     let time = client.describe_mirrors(None).await?.time;
     let is_compacted = copy.topic.config.is_or_was_compacted();
-    let count = async |(partition, offsets): (Partition, Range<Offset>)| -> Result<u64> {
+    let count = async |(index, offsets): (u32, Range<Offset>)| -> Result<u64> {
+        let partition = target.partition(index);
         let all = offsets.end.since(offsets.start);
-        let copied =
-            copy.partitions.get(&partition.index).map(|stored| stored.offsets.clone()).unwrap_or_default();
+        let copied = copy.partitions.get(&index).map(|stored| stored.offsets.clone()).unwrap_or_default();
         if !copied.contains(&offsets.start) || copied.end > offsets.end {
             return Ok(all);
         }

@@ -1,263 +1,216 @@
 //! Writes one partition to Kafka, with one request in flight.
 //!
-//! Kafka expires a producer by its records' timestamps, so it may not deduplicate a retry. The writer therefore reads the partition's end
-//! before every retry, and compares any records that it finds there with those that it would write.
+//! Kafka expires a producer by its records' timestamps, so it may not deduplicate a retry. The writer therefore reads the partition before
+//! every retry, and continues after its own last batch.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
+use std::collections::VecDeque;
 
-use duramen_client::ReadRecord;
-use duramen_types::batch::{Batch, BatchBuilder, Codec, Limits, Options};
+use duramen_types::batch::{Batch, BatchBuilder, Limits, Options};
 use duramen_types::{Offset, Producer, ProducerId};
 use kafka_protocol::ResponseError;
 
-use super::source::Source;
-use super::target::Phase;
-use super::{MappedRange, Restore};
+use super::job::TopicRestore;
+use super::progress::{Checkpoint, Mode, SourcePosition, TopicProgress};
+use super::scanner::{SEQUENCE_MASK, START_AGAIN, Scanner};
+use super::source::{Source, SourceRecord, SourceTopic};
+use super::survey::batch_bytes;
+use super::topic_settings::TopicSettings;
 use crate::error::retry;
-use crate::kafka::fetch::RecordReader;
-use crate::kafka::offsets::{self, Bound};
 use crate::kafka::{Leader, Partition, topics};
-use crate::settings::{MAX_MESSAGE_BYTES, limit};
 use crate::{Error, Result};
 
-/// Before compression.
-const MAX_BATCH_BYTES: u64 = 512 << 10;
-/// Sequence numbers have 31 bits and wrap around.
-const SEQUENCE_MASK: u64 = 0x7fff_ffff;
-
-#[derive(Debug, Default)]
-pub(super) struct Written {
-    /// The offsets on Kafka.
-    pub(super) offsets: Range<Offset>,
-    /// The translated offsets of the cursors that precede a restored record.
-    cursors: BTreeMap<Offset, Offset>,
-    pub(super) oldest_timestamp: Option<u64>,
-    /// About their size before compression.
-    pub(super) bytes: u64,
-}
-
-impl Written {
-    /// The offset on Kafka of a group's next record.
-    pub(super) fn translate(&self, cursor: Offset) -> Offset {
-        self.cursors.get(&cursor).copied().unwrap_or(self.offsets.end)
-    }
-}
-
 pub(super) struct PartitionWriter<'a> {
-    restore: &'a Restore,
-    partition: &'a Partition,
-    report: &'a dyn Fn(MappedRange) -> Result,
-    /// `None` after its last record.
-    source: Option<Source>,
-    /// The next records, each with the codec of its batch.
-    queue: VecDeque<(ReadRecord, Codec)>,
+    topic: &'a TopicRestore,
+    progress: TopicProgress,
+    partition: Partition,
+    /// Gets the number of records that have reached Kafka.
+    report: &'a dyn Fn(u64),
+    source: Source<'a>,
+    /// The records that follow the checkpoint.
+    queue: VecDeque<SourceRecord>,
     queued_bytes: usize,
     batch_bytes: usize,
-    /// `None` while the partition's end is unknown.
+    checkpoint: Checkpoint,
+    /// `None` while Kafka may have a batch behind the checkpoint.
     leader: Option<Leader>,
-    /// Reads the records that Kafka has beyond the written ones.
-    existing: RecordReader<'a>,
-    untranslated: BTreeSet<Offset>,
-    written: Written,
 }
 
 impl<'a> PartitionWriter<'a> {
     pub(super) fn new(
-        restore: &'a Restore,
-        partition: &'a Partition,
-        report: &'a dyn Fn(MappedRange) -> Result,
+        topic: &'a TopicRestore,
+        source: SourceTopic<'a>,
+        index: u32,
+        report: &'a dyn Fn(u64),
     ) -> Self {
-        let base = restore.progress.bases[partition];
-        let stream = restore.plan.source.partition(partition.index);
-        let uncompacted_from = restore.uncompacted_from(partition.index);
-        let source = Source::new(&restore.client, &stream, restore.records_as_of, uncompacted_from);
-        // Compression can enlarge a batch.
-        let limits = [MAX_MESSAGE_BYTES, "segment.bytes"]
-            .map(|name| limit(&restore.plan.settings, name).map(|bytes| bytes / 2));
+        let progress = topic.progress.borrow();
+        let partition = &progress.partitions[&index];
+        let checkpoint = partition.checkpoint;
+        report(checkpoint.source.offset.since(partition.first.offset));
         Self {
-            restore,
-            partition,
+            topic,
+            progress: progress.topic.clone(),
+            partition: topic.target.partition(index),
             report,
-            source: Some(source),
+            source: source.open(index, partition, checkpoint.source),
             queue: VecDeque::new(),
             queued_bytes: 0,
-            batch_bytes: limits.into_iter().flatten().fold(MAX_BATCH_BYTES, u64::min) as usize,
+            batch_bytes: batch_bytes(&progress.topic.settings),
+            checkpoint,
             leader: None,
-            existing: RecordReader::new(&restore.target.kafka, partition, base..base),
-            untranslated: restore
-                .groups
-                .values()
-                .filter_map(|offsets| Some(offsets.get(partition)?.offset))
-                .collect(),
-            written: Written { offsets: base..base, ..Written::default() },
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Written> {
+    pub(super) async fn run(mut self) -> Result {
         while self.fill().await? {
-            let count = match self.restore.progress.phase {
-                Phase::Records => retry(async || self.write().await).await?,
-                Phase::Settings | Phase::Done => self.queue.len(),
-            };
-            self.pass(count)?;
+            retry(async || self.write().await).await?;
+            self.topic.set_checkpoint(self.partition.index, self.checkpoint);
         }
-        let partition = self.partition.index;
-        let end = self.restore.copy.partitions[&partition].offsets.end;
-        (self.report)(MappedRange { partition, source: end..end, target: self.written.offsets.end })?;
-        Ok(self.written)
+        Ok(())
     }
 
     /// Returns whether any records are left.
     async fn fill(&mut self) -> Result<bool> {
-        while let Some(source) = self.source.as_mut()
-            && self.queued_bytes < self.batch_bytes
+        while self.queued_bytes < self.batch_bytes.max(1)
+            && let Some(next) = self.source.next().await?
         {
-            let Some((records, codec)) = source.next().await? else {
-                self.source = None;
-                break;
-            };
-            for read in records {
-                if self.restore.before_timestamp.is_some_and(|before| read.record.timestamp >= before) {
-                    self.source = None;
-                    break;
-                }
-                let timestamps = [self.written.oldest_timestamp, read.record.timestamp.try_into().ok()];
-                self.written.oldest_timestamp = timestamps.into_iter().flatten().min();
-                self.queued_bytes += weight(&read);
-                self.written.bytes += weight(&read) as u64;
-                self.queue.push_back((read, codec));
-            }
+            self.queued_bytes += next.weight();
+            self.queue.push_back(next);
         }
         Ok(!self.queue.is_empty())
     }
 
-    /// Returns how many of the queued records are on Kafka now.
-    async fn write(&mut self) -> Result<usize> {
+    /// Moves the checkpoint, by writing a batch or by finding one.
+    async fn write(&mut self) -> Result {
         let leader = match self.leader.take() {
             Some(leader) => leader,
-            None => self.find_end().await?,
+            None => self.find_end().await?.0,
         };
-        let count = match self.existing.unread.end.since(self.written.offsets.end) {
-            0 => self.produce(&leader).await?,
-            existing => self.compare(existing.min(self.queue.len() as u64) as usize).await?,
+        // Kafka may have had all queued records.
+        if self.queue.is_empty() {
+            self.leader = Some(leader);
+            return Ok(());
+        }
+        let batch = self.next_batch()?;
+        let count = batch.count();
+        let bytes = batch.into_bytes();
+        let base =
+            match topics::produce(&self.topic.target.kafka, &leader.address, &self.partition, bytes.clone())
+                .await
+            {
+                Ok(Some(base)) if base >= self.checkpoint.target => base,
+                Ok(_) => {
+                    return Err(Error::NotReady(format!(
+                        "Kafka takes a batch for {} for a duplicate",
+                        self.partition
+                    )));
+                }
+                Err(error) => return Err(self.handle(error, bytes.len()).await?),
+            };
+        if base > self.checkpoint.target && self.progress.keeps_compaction {
+            return Err(self.interrupted_by_foreign_record(self.checkpoint.target));
+        }
+        let last = self.drop_queued(count.into()).expect("the batch has queued records");
+        self.checkpoint = Checkpoint {
+            source: SourcePosition { offset: last.next(), skip: 0 },
+            target: base.plus(count.into()),
+            sequence: self.checkpoint.sequence.wrapping_add(count) & SEQUENCE_MASK,
+            ..self.checkpoint
         };
         self.leader = Some(leader);
-        Ok(count)
+        Ok(())
     }
 
-    async fn find_end(&mut self) -> Result<Leader> {
-        let kafka = &self.restore.target.kafka;
-        let topic = kafka.topic(&self.partition.topic).await?;
-        let leader = topic.leader(self.partition)?;
-        let end =
-            offsets::list_at(kafka, &leader.address, &[(self.partition, leader.epoch)], Bound::HighWatermark)
-                .await?[self.partition];
-        if end < self.written.offsets.end || topic.id != self.restore.progress.topic_id {
-            return Err(mismatch(self.partition, end));
+    /// Moves the checkpoint behind the batches of earlier attempts. It also returns the number of their records.
+    async fn find_end(&mut self) -> Result<(Leader, u64)> {
+        let mut checkpoint = self.checkpoint;
+        let offsets = checkpoint.target..Offset::MAX;
+        let mut scanner =
+            Scanner::open(&self.topic.target, &self.progress, self.partition.index, offsets).await?;
+        if scanner.bounds.end < checkpoint.target {
+            let what = format!("Kafka has lost restored records at the end of {}", self.partition);
+            return Err(Error::rejected(what, START_AGAIN));
         }
-        self.existing = RecordReader::new(kafka, self.partition, self.written.offsets.end..end);
-        Ok(leader.clone())
+        let found = scanner.advance(&mut checkpoint).await?;
+        if let Some(offset) = scanner.foreign.first().filter(|_| self.progress.keeps_compaction) {
+            return Err(self.interrupted_by_foreign_record(offset));
+        }
+        self.checkpoint = checkpoint;
+        self.drop_queued(found);
+        Ok((scanner.leader, found))
     }
 
-    async fn compare(&mut self, count: usize) -> Result<usize> {
-        for (index, (expected, _)) in (0..).zip(self.queue.iter().take(count)) {
-            let offset = self.written.offsets.end.plus(index);
-            match self.existing.next().await {
-                Ok(Some((found, record))) if found == offset && record == expected.record => {}
-                Err(error) if !error.is(ResponseError::OffsetOutOfRange) => return Err(error),
-                _ => return Err(mismatch(self.partition, offset)),
+    /// Passes records that are on Kafka. Returns the offset of the last one among them that was queued.
+    fn drop_queued(&mut self, count: u64) -> Option<Offset> {
+        (self.report)(count);
+        let queued = count.min(self.queue.len() as u64);
+        self.source.skip(count - queued);
+        let mut last = None;
+        for dropped in self.queue.drain(..queued as usize) {
+            self.queued_bytes -= dropped.weight();
+            last = Some(dropped.offset);
+        }
+        last
+    }
+
+    /// Removes the cause of a rejection if possible, and then returns a transient error.
+    async fn handle(&mut self, error: Error, batch_bytes: usize) -> Result<Error> {
+        let Error::Kafka { code, .. } = error else { return Ok(error) };
+        match ResponseError::try_from_code(code) {
+            // An earlier request has arrived late.
+            Some(ResponseError::OutOfOrderSequenceNumber | ResponseError::DuplicateSequenceNumber) => {}
+            // Some brokers accept a producer that they have forgotten only from its first sequence number.
+            Some(ResponseError::UnknownProducerId | ResponseError::InvalidProducerEpoch) => {
+                if self.find_end().await?.1 == 0 {
+                    self.checkpoint.epoch = next_epoch(self.checkpoint.epoch)?;
+                    self.checkpoint.sequence = 0;
+                    self.topic.set_checkpoint(self.partition.index, self.checkpoint);
+                    self.topic.save().await?;
+                }
             }
-        }
-        Ok(count)
-    }
-
-    async fn produce(&self, leader: &Leader) -> Result<usize> {
-        let batch = self.next_batch()?;
-        let expected = self.written.offsets.end;
-        match topics::produce(
-            &self.restore.target.kafka,
-            &leader.address,
-            self.partition,
-            batch.bytes().clone(),
-        )
-        .await
-        {
-            Ok(Some(base)) if base == expected => Ok(batch.count() as usize),
-            Ok(Some(_)) => Err(mismatch(self.partition, expected)),
-            Ok(None) => Err(Error::NotReady(format!(
-                "Kafka has not said where the records of {} are",
-                self.partition
-            ))),
-            // An earlier request has arrived late, or the broker's log doesn't have the temporary settings yet.
-            Err(error) if RETRIED.into_iter().any(|code| error.is(code)) => {
-                Err(Error::NotReady(error.to_string()))
+            Some(ResponseError::InvalidTimestamp) if self.progress.mode == Mode::Append => {
+                return Ok(Error::rejected(
+                    error.to_string(),
+                    "lift the topic's message.timestamp limits, and repeat the command",
+                ));
             }
-            Err(error) if error.is(ResponseError::MessageTooLarge) => Err(Error::rejected(
-                format!("{error} ({} bytes)", batch.bytes().len()),
-                "repeat the command with --set max.message.bytes=BYTES",
-            )),
-            Err(error) => Err(error),
+            Some(ResponseError::InvalidTimestamp) => {
+                TopicSettings(&self.topic.target).lift_timestamp_limits().await?
+            }
+            Some(ResponseError::MessageTooLarge) => {
+                return Ok(Error::rejected(
+                    format!("{error} ({batch_bytes} bytes)"),
+                    "repeat the command with --set max.message.bytes=BYTES",
+                ));
+            }
+            _ => return Ok(error),
         }
+        Ok(Error::NotReady(error.to_string()))
     }
 
     fn next_batch(&self) -> Result<Batch> {
-        let compression = self.queue.front().map(|(_, codec)| *codec).unwrap_or_default();
+        let compression = self.queue.front().map(|next| next.codec).unwrap_or_default();
         let mut builder = BatchBuilder::new(Limits::NONE);
-        for (read, _) in &self.queue {
-            if !builder.is_empty() && builder.size_with(&read.record) > self.batch_bytes {
+        for SourceRecord { record, .. } in &self.queue {
+            if !builder.is_empty() && builder.size_with(record) > self.batch_bytes {
                 break;
             }
-            builder.push_record(&read.record)?;
+            builder.push_record(record)?;
         }
-        let progress = &self.restore.progress;
-        let sequence = (self.written.offsets.end.since(self.written.offsets.start) & SEQUENCE_MASK) as u32;
-        let producer = Some(Producer {
-            id: ProducerId::new(progress.producer_id),
-            epoch: progress.producer_epoch,
-            sequence,
-        });
+        let Checkpoint { epoch, sequence, .. } = self.checkpoint;
+        let producer = Some(Producer { id: ProducerId::new(self.progress.producer_id), epoch, sequence });
         Ok(builder.finish(Options { compression, producer, arrival: None })?)
     }
 
-    /// Removes records that are on Kafka from the queue, and maps their offsets.
-    fn pass(&mut self, count: usize) -> Result {
-        let passed = Vec::from_iter(self.queue.drain(..count).map(|(read, _)| read));
-        self.queued_bytes -= passed.iter().map(weight).sum::<usize>();
-        for run in passed.chunk_by(|one, next| one.offset.next() == next.offset) {
-            let source = run[0].offset..run[0].offset.plus(run.len() as u64);
-            let target = self.written.offsets.end;
-            let later = self.untranslated.split_off(&source.end);
-            let reached = std::mem::replace(&mut self.untranslated, later);
-            self.written
-                .cursors
-                .extend(reached.into_iter().map(|cursor| (cursor, target.plus(cursor.since(source.start)))));
-            self.written.offsets.end = target.plus(run.len() as u64);
-            (self.report)(MappedRange { partition: self.partition.index, source, target })?;
-        }
-        Ok(())
+    fn interrupted_by_foreign_record(&self, offset: Offset) -> Error {
+        let what = format!(
+            "another producer has written to {} at offset {offset}, and compaction would replace its values with restored ones",
+            self.partition
+        );
+        Error::rejected(what, "repeat the command with --cancel, and restore the topic under another name")
     }
 }
 
-const RETRIED: [ResponseError; 3] = [
-    ResponseError::OutOfOrderSequenceNumber,
-    ResponseError::DuplicateSequenceNumber,
-    ResponseError::InvalidTimestamp,
-];
-
-/// About the encoded size.
-fn weight(ReadRecord { record, .. }: &ReadRecord) -> usize {
-    let size = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
-    16 + size(&record.key)
-        + size(&record.value)
-        + record.headers.iter().map(|(name, value)| name.len() + size(value)).sum::<usize>()
-}
-
-pub(super) fn mismatch(partition: &Partition, offset: Offset) -> Error {
-    Error::rejected(
-        format!(
-            "{partition} differs from the restored records at offset {offset} or before it, so the restore is invalid"
-        ),
-        "stop the topic's producers, delete the topic on Kafka, and restore it again",
-    )
+pub(super) fn next_epoch(epoch: u16) -> Result<u16> {
+    let next = epoch.checked_add(1).filter(|next| *next < i16::MAX.cast_unsigned());
+    next.ok_or_else(|| Error::rejected("the restore has used up its producer's epochs", START_AGAIN))
 }

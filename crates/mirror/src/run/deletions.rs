@@ -43,7 +43,7 @@ impl Deletions {
             }
         }
         // Later sync points don't cover a frozen topic.
-        let completeness = match view.status.sync_point_unless_skipped(name) {
+        let completeness = match view.status.sync_point_of(name) {
             Some(time) => format!("the copy is complete up to {}", duramen_client::when::format(time)),
             None => "the copy may be incomplete".to_owned(),
         };

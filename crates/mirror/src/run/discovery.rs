@@ -7,7 +7,7 @@ use std::time::Duration;
 use duramen_client::ErrorCode;
 use duramen_types::kafka::{MAX_PARTITIONS, TopicConfig};
 use duramen_types::mirror::{
-    ChangeKind, MirrorStatus, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
+    Baseline, ChangeKind, MirrorStatus, PendingChange, StatusStep, Step, TopicCopy, TopicStep,
 };
 use duramen_types::{HybridTime, Offset, StreamName, counted};
 use futures::future::join_all;
@@ -16,15 +16,17 @@ use kafka_protocol::ResponseError;
 use tokio::time::Instant;
 
 use super::Session;
+use super::auto_accept::AutoAccept;
 use super::deletions::Deletions;
 use super::first_copy::store_baselines;
 use super::positions::{Position, TopicFacts, Validation};
 use super::promoted;
+use super::restores::{self, Restores};
 use super::uncopied::UncopiedTopics;
 use crate::kafka::{Metadata, Partition, SourceTopic, is_same_id, topics};
 use crate::settings::{self, DELETE_RETENTION_MS, Settings};
 use crate::stored::pending_change;
-use crate::{Acceptance, Error, Result, baseline};
+use crate::{Error, Result, Status, baseline};
 
 const CONCURRENT_TOPICS: usize = 8;
 /// The number of sync intervals for which a topic must be unknown before it counts as deleted.
@@ -40,8 +42,12 @@ pub(super) struct View {
     /// The topics that are being copied.
     pub(super) topics: BTreeMap<StreamName, TopicCopy>,
     pub(super) skipped: BTreeMap<String, String>,
-    /// Why the source may have records that are not being copied. It prevents a sync point.
-    pub(super) obstacle: Option<Error>,
+    /// The topics that may have records which are not being copied, each with the reason.
+    pub(super) obstacles: BTreeMap<StreamName, Error>,
+    /// The topics that are deleted, excluded or skipped.
+    pub(super) ended: BTreeSet<StreamName>,
+    pub(super) restores: Restores,
+    pub(super) has_topic_sync_points: bool,
 }
 
 impl View {
@@ -52,7 +58,8 @@ impl View {
 }
 
 enum Outcome {
-    Copied(TopicFacts),
+    /// It has a baseline if that is newer than the view.
+    Copied(TopicFacts, Option<Baseline>),
     Skipped(String),
     /// The topic's copy is frozen, and the mirror has nothing to copy under its name.
     Retained,
@@ -63,7 +70,8 @@ pub(super) struct Discovery<'a> {
     unknown_since: RefCell<BTreeMap<StreamName, Instant>>,
     /// The settings that Duramen has not stored, with their values.
     unsupported: RefCell<BTreeSet<(String, String)>>,
-    reported: BTreeSet<(StreamName, ChangeKind)>,
+    auto_accept: AutoAccept,
+    restores: Restores,
     has_defined: Cell<bool>,
     uncopied: UncopiedTopics,
     pub(super) deletions: Deletions,
@@ -75,7 +83,8 @@ impl<'a> Discovery<'a> {
             session,
             unknown_since: RefCell::default(),
             unsupported: RefCell::default(),
-            reported: BTreeSet::new(),
+            auto_accept: AutoAccept::default(),
+            restores: Restores::default(),
             has_defined: Cell::default(),
             uncopied: UncopiedTopics::default(),
             deletions: Deletions::default(),
@@ -91,9 +100,10 @@ impl<'a> Discovery<'a> {
         }
         let tails = positions.tails();
         // An acceptance deletes a copy before it ends the freeze, so this order never finds that copy without its freeze.
-        let status = self.review_pending().await?;
+        let Status { stored: status, has_topic_sync_points, .. } = self.review_pending().await?;
         let topics = mirror.topics(None).await?;
-        let mut view = View { status, topics, metadata: kafka.metadata(None).await?, ..View::default() };
+        let metadata = kafka.metadata(None).await?;
+        let mut view = View { status, topics, metadata, has_topic_sync_points, ..View::default() };
         self.unknown_since
             .get_mut()
             .retain(|name, _| view.topics.contains_key(name) && view.metadata.topic(name).is_err());
@@ -105,6 +115,12 @@ impl<'a> Discovery<'a> {
         self.uncopied.review(mirror, &view).await?;
         let mut settings =
             topics::settings(kafka, &view.metadata.origin, &included, settings::is_copied).await?;
+        // A restore stores its progress before it changes a setting. If it has ended, the settings may have been read too early.
+        let mut restored = self.restores.reload(kafka, &view.metadata).await;
+        restored.retain(|name| settings.contains_key(name));
+        settings
+            .extend(topics::settings(kafka, &view.metadata.origin, &restored, settings::is_copied).await?);
+        view.restores = self.restores.clone();
         // A topic without settings is not copied.
         settings.extend(without_baseline.into_iter().map(|(name, error)| (name, Err(error))));
         let names = BTreeSet::from_iter(
@@ -132,18 +148,26 @@ impl<'a> Discovery<'a> {
         let mut assigned = BTreeMap::new();
         for (name, outcome) in outcomes {
             match (outcome, copies.remove(&name).filter(TopicCopy::is_complete)) {
-                (Ok(Outcome::Copied(facts)), Some(copy)) => {
+                (Ok(Outcome::Copied(facts, baseline)), Some(copy)) => {
+                    view.status.baselines.extend(baseline.map(|baseline| (name.clone(), baseline)));
                     assigned.extend(positions_of(&view, &name, &copy, facts));
                     view.topics.insert(name, copy);
                 }
-                (Ok(Outcome::Copied(_)), None) => {
-                    _ = view.obstacle.get_or_insert(Error::NotReady(format!("topic {name} is being created")))
+                (Ok(Outcome::Copied(..)), None) => {
+                    view.obstacles
+                        .insert(name.clone(), Error::NotReady(format!("topic {name} is being created")));
                 }
-                (Ok(Outcome::Skipped(reason)), _) => _ = view.skipped.insert(format!("topic {name}"), reason),
-                (Ok(Outcome::Retained), _) => {}
+                (Ok(Outcome::Skipped(reason)), _) => {
+                    view.skipped.insert(format!("topic {name}"), reason);
+                    view.ended.insert(name);
+                }
+                (Ok(Outcome::Retained), _) => _ = view.ended.insert(name),
                 (Err(error), _) => {
-                    positions.note_error(&error);
-                    view.obstacle = view.obstacle.filter(|earlier| !earlier.is_transient()).or(Some(error));
+                    // A topic that is already behind doesn't justify extra refreshes.
+                    if !view.status.cycles.behind.contains_key(&name) || matches!(error, Error::Duramen(_)) {
+                        positions.note_error(&error);
+                    }
+                    view.obstacles.insert(name, error);
                 }
             }
         }
@@ -153,29 +177,8 @@ impl<'a> Discovery<'a> {
         Ok(view)
     }
 
-    /// Accepts the pending changes of the topics in `auto_accept`, and reports the new ones of other topics.
-    pub(super) async fn review_pending(&mut self) -> Result<MirrorStatus> {
-        let Session { config, mirror, .. } = self.session;
-        let mut status = mirror.status(None).await?.stored;
-        let mut accepted = BTreeSet::from_iter(status.pending.keys().map(|(topic, _)| topic.clone()));
-        accepted.retain(|topic| {
-            config.accepts_changes_of(topic.as_str()) && status.freeze_of(topic) != Some(ChangeKind::Excluded)
-        });
-        for topic in &accepted {
-            let acceptance = Acceptance::plan(mirror, topic, None).await?;
-            acceptance.apply(mirror).await?;
-            for change in acceptance.changes.values() {
-                self.session.notice("accepted", format!("topic {topic}: {}", change.detail));
-            }
-        }
-        if !accepted.is_empty() {
-            status = mirror.status(None).await?.stored;
-        }
-        for ((topic, _), change) in status.pending.iter().filter(|(key, _)| !self.reported.contains(key)) {
-            self.session.notice("pending", format!("topic {topic}: {}", change.detail));
-        }
-        self.reported = status.pending.keys().cloned().collect();
-        Ok(status)
+    pub(super) async fn review_pending(&mut self) -> Result<Status> {
+        self.auto_accept.review(self.session, &self.restores).await
     }
 
     async fn follow(
@@ -212,7 +215,11 @@ impl<'a> Discovery<'a> {
         match freeze {
             // The same topic is back, and the last sync point may not cover it.
             Some(kind @ (ChangeKind::Deleted | ChangeKind::Excluded)) if copy.is_some() => {
-                mirror.note(StatusStep::Reset).await?;
+                if view.has_topic_sync_points {
+                    mirror.fall_behind([name.clone()].into()).await?;
+                } else {
+                    mirror.note(StatusStep::Reset).await?;
+                }
                 mirror.set_pending(&view.status, name, kind, None).await?
             }
             Some(kind) => return Err(self.frozen(name, kind)),
@@ -221,9 +228,17 @@ impl<'a> Discovery<'a> {
         if source.partitions() > MAX_PARTITIONS {
             return Ok(Outcome::Skipped(format!("it has more than {MAX_PARTITIONS} partitions")));
         }
-        let wanted = TopicConfig { partitions: source.partitions(), settings: settings.clone()? };
-        if settings::is_being_restored(&wanted.settings) {
+        let mut wanted = TopicConfig { partitions: source.partitions(), settings: settings.clone()? };
+        let restore = view.restores.get(name);
+        if settings::is_being_restored(&wanted.settings)
+            || restore.is_some_and(|restore| restore.is_padding())
+        {
             return Ok(Outcome::Skipped("a restore into it has not finished".to_owned()));
+        }
+        let mut baseline = None;
+        if let Some(restore) = restore {
+            restore.replace_temporary_settings(&mut wanted.settings);
+            baseline = restores::prepare_copy(self.session, view, name, copy, restore).await?;
         }
         let may_be_compacted =
             wanted.is_compacted() || copy.is_some_and(|copy| copy.topic.config.is_or_was_compacted());
@@ -236,11 +251,12 @@ impl<'a> Discovery<'a> {
                 Ok(Outcome::Skipped("Duramen has another stream of this name".to_owned()))
             }
             result => result.map(|()| {
-                Outcome::Copied(TopicFacts {
+                let facts = TopicFacts {
                     id: source.id,
                     tombstone_retention: may_be_compacted.then_some(retention),
                     needs_every_record: !is_copy_compacted && !is_first_copy,
-                })
+                };
+                Outcome::Copied(facts, baseline)
             }),
         }
     }
@@ -248,7 +264,7 @@ impl<'a> Discovery<'a> {
     fn frozen(&self, name: &StreamName, kind: ChangeKind) -> Error {
         let what =
             format!("topic {name} is frozen ({kind}), so Kafka's topic of that name is not being copied");
-        if self.session.config.accepts_changes_of(name.as_str()) {
+        if self.session.config.accepts_changes_of(name.as_str()) && !self.auto_accept.keeps(name) {
             return Error::NotReady(what);
         }
         Error::rejected(what, "restore what you need from the copy, and then run `duramenctl mirror accept`")
@@ -448,7 +464,7 @@ fn positions_of(
                 .map_or(Offset::ZERO, |stored| baseline::first_uncopied(stored, topic.id, *index)),
             validation: Validation::Epoch,
             confirmed: None,
-            caught_up: view.status.sync_point.unwrap_or_default().max(stored.created),
+            caught_up: view.status.sync_point_of(name).unwrap_or_default().max(stored.created),
             is_suspended: false,
             error: None,
         };

@@ -10,6 +10,7 @@ use duramen_types::mirror::{ChangeKind, MirrorStatus, StatusStep};
 use super::Session;
 use super::positions::Position;
 use crate::Result;
+use crate::config::is_purged_by_streams;
 use crate::kafka::Partition;
 use crate::kafka::offsets::Offsets;
 use crate::stored::pending_change;
@@ -22,6 +23,11 @@ pub(super) async fn report(
     kind: ChangeKind,
     detail: &str,
 ) -> Result {
+    // Kafka Streams purges a record only when it has processed it.
+    let topic = partition.topic.as_str();
+    if is_purged_by_streams(topic) && session.config.accepts_changes_of(topic) {
+        return Ok(());
+    }
     session.positions.needs_refresh.set(true);
     session
         .mirror

@@ -152,6 +152,11 @@ impl Positions {
         self.needs_refresh.set(true);
     }
 
+    pub(super) fn has_reached(&self, watermarks: &Offsets) -> bool {
+        let all = self.all.borrow();
+        watermarks.iter().all(|(partition, end)| all.get(partition).is_some_and(|found| found.tail >= *end))
+    }
+
     /// The partitions that can't advance until an operator has fixed the cause.
     pub(super) fn stalled(&self) -> Vec<(Partition, Position)> {
         let all = self.all.borrow();
@@ -200,7 +205,7 @@ impl Positions {
 }
 
 /// Why there is no new sync point yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Delay {
     pub(super) reason: String,
     pub(super) error: Option<Error>,
@@ -209,5 +214,14 @@ pub(super) struct Delay {
 impl Delay {
     pub(super) fn failed(error: Error) -> Self {
         Self { reason: error.to_string(), error: Some(error) }
+    }
+
+    pub(super) fn needs_operator(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| !error.is_transient())
+    }
+
+    /// The delay that an operator should see first.
+    pub(super) fn worst<'a>(delays: impl IntoIterator<Item = &'a Self>) -> Option<Self> {
+        delays.into_iter().max_by_key(|delay| (delay.needs_operator(), delay.error.is_some())).cloned()
     }
 }

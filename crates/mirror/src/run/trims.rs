@@ -12,7 +12,6 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::Session;
 use super::discovery::View;
 use crate::Result;
-use crate::coverage::Coverage;
 use crate::kafka::Partition;
 use crate::kafka::offsets::Offsets;
 use crate::settings::{RETENTION_BYTES, RETENTION_MS, limit};
@@ -82,15 +81,10 @@ pub(super) async fn plan(
         });
         if let Some(change) = &mut change
             && let Some(earlier) = view.status.pending.get(&(topic.clone(), ChangeKind::Trim))
+            && earlier.has_duplicates
         {
-            change.has_duplicates = earlier.has_duplicates;
-            // Only the earlier offsets show where a restore has begun.
-            if change.offsets != earlier.offsets {
-                let status = session.mirror.status(None).await?;
-                let coverage = Coverage { status: &status, name: topic, copy: &view.topics[topic] };
-                change.has_duplicates =
-                    Box::pin(coverage.has_restored_records(&session.mirror.client)).await?;
-            }
+            change.has_duplicates = true;
+            change.detail.clone_from(&earlier.detail);
         }
         session.mirror.set_pending(&view.status, topic, ChangeKind::Trim, change).await?;
     }
@@ -104,6 +98,7 @@ pub(super) fn find_undone(session: &Session<'_>, view: &View, starts: &Offsets) 
         let stored = view.topics.get(topic).and_then(|copy| copy.partitions.get(index));
         stored.is_some_and(|stored| **start < stored.offsets.start)
             && !session.config.accepts_changes_of(topic.as_str())
+            && !view.restores.is_unfinished(topic)
     });
     undone.map(|(partition, _)| (format!("topic {}", partition.topic), REASON.to_owned())).collect()
 }
@@ -117,11 +112,11 @@ async fn decide(
 ) -> Result<Decision> {
     let topic = &view.topics[&partition.topic].topic.config;
     let pending = |kind| view.status.pending.get(&(partition.topic.clone(), kind));
-    if session.config.accepts_changes_of(partition.topic.as_str()) {
-        return Ok(Decision::Trim);
-    } else if pending(ChangeKind::Trim).is_some_and(|change| change.offsets.contains_key(&partition.index)) {
-        // It waits for the operator even after its records have grown old.
+    if pending(ChangeKind::Trim).is_some_and(|change| change.offsets.contains_key(&partition.index)) {
+        // It waits for its acceptance even after its records have grown old.
         return Ok(Decision::Defer);
+    } else if session.config.accepts_changes_of(partition.topic.as_str()) {
+        return Ok(Decision::Trim);
     }
     let has_same_settings = pending(ChangeKind::Settings).is_none();
     let size_limit = if has_same_settings && topic.allows_deletion() {

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use duramen_api::{MirrorList, Result, TopicFilter};
+use duramen_api::{Code, MirrorList, Result, TopicFilter};
 use duramen_shards::cluster::StateRef;
 use duramen_shards::shard_map::ShardRef;
-use duramen_state::{Selection, ShardState, Stream};
+use duramen_state::{Selection, TopicCopies};
 use duramen_streams::topics::settings;
-use duramen_types::kafka::CommittedOffset;
-use duramen_types::mirror::{CursorCopy, PartitionCopy, TopicCopy};
-use duramen_types::{HybridTime, StreamId, StreamName, TenantName};
+use duramen_types::mirror::{MirrorName, TopicCopy};
+use duramen_types::{FeatureLevel, HybridTime, StreamName, TenantName};
 use futures::future::try_join_all;
 
 use super::Mirroring;
@@ -37,11 +36,13 @@ pub(crate) async fn describe_mirrors(
     let own = state.mirrors().statuses().iter().filter(|((owner, _), _)| owner == tenant);
     let mut list = MirrorList::default();
     list.mirrors = own.map(|((_, name), status)| (name.clone(), status.clone())).collect();
+    list.has_topic_sync_points = state.level() >= FeatureLevel::TOPIC_SYNC_POINTS;
     list.time = as_of.unwrap_or_else(|| node.local.clock.cluster_time().max(node.local.latest_time()));
     list.history_start = node.local.history.start().filter(|start| *start < list.time).unwrap_or_default();
     Ok(list)
 }
 
+/// A single mirrored topic's past has the group offsets of its safe time, because that is what `duramenctl` 0.4.0 restores.
 pub(crate) async fn describe_topics(
     node: Mirroring<'_>,
     tenant: &TenantName,
@@ -49,59 +50,45 @@ pub(crate) async fn describe_topics(
     as_of: Option<HybridTime>,
 ) -> Result<BTreeMap<StreamName, TopicCopy>> {
     node.catalog.check_tenant(tenant).await?;
+    let mut topics = stored_topics(node, tenant, filter, as_of).await?;
+    if let (TopicFilter::Named(name), Some(time)) = (filter, as_of)
+        && let Some(copy) = topics.get_mut(name)
+        && let Some(mirror) = copy.topic.config.mirror().and_then(|mirror| mirror.parse::<MirrorName>().ok())
+        && let Some(status) = describe_mirrors(node, tenant, as_of).await?.mirrors.get(&mirror)
+        && let safe_time = status.cycles.safe_time_of(name, time)
+        && safe_time < time
+    {
+        match stored_topics(node, tenant, filter, Some(safe_time)).await {
+            Err(error) if error.code == Code::NotCovered && status.freeze_of(name).is_some() => {}
+            earlier => copy.rewind_cursors(earlier?.get(name)),
+        }
+    }
+    Ok(topics)
+}
+
+async fn stored_topics(
+    node: Mirroring<'_>,
+    tenant: &TenantName,
+    filter: &TopicFilter,
+    as_of: Option<HybridTime>,
+) -> Result<BTreeMap<StreamName, TopicCopy>> {
     let (selection, prefix) = match filter {
         TopicFilter::Named(name) => (Selection::Topic(tenant.clone(), name.clone()), name.as_str()),
         TopicFilter::MirroredBy(_) => (Selection::Tenant(tenant.clone()), ""),
     };
     let shards = node.local.shards.route_data_shards().into_iter();
     let states = try_join_all(shards.map(|shard| state_of(node, shard, selection.clone(), as_of))).await?;
-    let mut topics = BTreeMap::new();
-    let mut partitions = Vec::new();
+    let mut copies = TopicCopies::default();
     for state in states {
-        let state = state.get();
-        for (id, stream) in state.list(tenant, prefix, None) {
-            let (name, index) = stream.name.as_partition().unwrap_or_else(|| (stream.name.clone(), 0));
-            let topic = state.kafka().topics.of(id, stream);
-            let is_selected = match filter {
-                TopicFilter::Named(wanted) => name == *wanted,
-                TopicFilter::MirroredBy(mirror) => topic.config.mirror() == Some(mirror.as_str()),
-            };
-            if !is_selected {
-                continue;
-            }
-            partitions.push((name.clone(), topic.id, index, describe_partition(&state, id, stream)));
-            if index == 0 {
-                let mut topic = topic.into_owned();
-                topic.config.settings = settings::explicit(&topic.config, &stream.config);
-                topics.insert(name, TopicCopy { topic, partitions: BTreeMap::new() });
-            }
-        }
+        copies.add(&state.get(), tenant, prefix, |name, topic| match filter {
+            TopicFilter::Named(wanted) => name == wanted,
+            TopicFilter::MirroredBy(mirror) => topic.mirror() == Some(mirror.as_str()),
+        });
     }
-    for (name, owner, index, partition) in partitions {
-        // A stream of that name may be the leftover of an earlier topic.
-        if let Some(copy) = topics
-            .get_mut(&name)
-            .filter(|copy| copy.topic.id == owner && index < copy.topic.config.partitions)
-        {
-            copy.partitions.insert(index, partition);
-        }
+    let mut topics = BTreeMap::new();
+    for (name, (mut copy, stream)) in copies.finish() {
+        copy.topic.config.settings = settings::explicit(&copy.topic.config, &stream);
+        topics.insert(name, copy);
     }
     Ok(topics)
-}
-
-fn describe_partition(state: &ShardState, id: StreamId, stream: &Stream) -> PartitionCopy {
-    let cursors = stream.cursors.iter().map(|(name, cursor)| {
-        let committed = CommittedOffset {
-            offset: cursor.offset,
-            metadata: state.kafka().metadata.get(id, name).to_owned(),
-        };
-        (name.clone(), CursorCopy { committed, is_mirrored: state.mirrors().owns_cursor(id, name) })
-    });
-    PartitionCopy {
-        id,
-        created: stream.created,
-        offsets: stream.trimmed..stream.next,
-        mark: state.mirrors().partition(id).map(|partition| partition.mark).unwrap_or_default(),
-        cursors: cursors.collect(),
-    }
 }

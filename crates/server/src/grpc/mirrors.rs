@@ -19,6 +19,10 @@ pub(super) async fn describe_mirrors(
         guard.describe_mirrors(tenant(&message.tenant)?, message.as_of.map(HybridTime::from_micros)).await?;
     let mut out = Writer::new();
     out.list(&list.mirrors, |out, (name, status)| status.encode(out.text(name.as_str())));
+    // Release 0.4.0 ignores what follows the list.
+    if list.has_topic_sync_points {
+        out.list(&list.mirrors, |out, (name, status)| status.cycles.encode(out.text(name.as_str())));
+    }
     Ok(v1::DescribeMirrorsResponse {
         mirrors: out.into_bytes().into(),
         time: list.time.as_micros(),

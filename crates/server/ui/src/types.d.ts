@@ -117,6 +117,9 @@ export interface Mirror {
   recovery_point: number | null;
   waiting_for: string | null;
   topics: string[];
+  behind: { topic: string; state: string; since: number; sync_point: number | null; reason: string }[];
+  acls: number | null;
+  acl_error: string | null;
   pending: { topic: string; kind: string; since: number; detail: string }[];
   skipped: Record<string, string>;
   lost_offsets: number;

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use duramen_types::mirror::{ChangeKind, MirrorStatus, PendingChange, StatusStep, TopicPatterns};
-use duramen_types::{HybridTime, Offset};
+use duramen_types::mirror::{
+    Baseline, ChangeKind, CycleStatus, CycleStep, MirrorStatus, PendingChange, StatusStep, TopicPatterns,
+};
+use duramen_types::{HybridTime, Offset, StreamName};
 
-use super::{MirrorId, require};
+use super::{MirrorId, cycles, require};
 use crate::Rejection;
 use crate::catalog::check_limit;
 use crate::limits::{MAX_MIRROR_ITEMS, MAX_MIRRORS_PER_TENANT};
@@ -52,15 +54,19 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
         StatusStep::SyncPoint(point) if (status.reset..=time).contains(point) => {
             status.sync_point = status.sync_point.max(Some(*point));
             status.delay.clear();
-            let mut baselines = std::mem::take(&mut status.baselines);
-            baselines.retain(|topic, _| {
-                status.promoted.contains(topic)
-                    || status.freeze_of(topic).is_some()
-                    || status.skip_of(topic).is_some()
-            });
-            status.baselines = baselines;
+            // This process stores group offsets only when it has covered every topic.
+            status.cycles = CycleStatus::default();
+            forget_baselines(status);
         }
-        StatusStep::SyncPoint(_) => {}
+        StatusStep::Cycle(CycleStep::FallBehind(topics)) => cycles::fall_behind(status, time, topics.iter())?,
+        StatusStep::Cycle(CycleStep::Finish { time: point, behind })
+            if (status.reset..=time).contains(point) =>
+        {
+            cycles::finish(status, time, *point, behind)?;
+            forget_baselines(status);
+        }
+        StatusStep::SyncPoint(_) | StatusStep::Cycle(CycleStep::Finish { .. }) => {}
+        StatusStep::Cycle(CycleStep::Acls(acls)) => status.cycles.acls = Some(acls.clone()),
         StatusStep::Cover => status.covered_topics.clone_from(&status.registration.topics),
         StatusStep::Reset => reset(status, time),
         StatusStep::SetBaseline(topic, baseline) => {
@@ -75,7 +81,7 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
             let replaced = if kind.freezes() { status.freeze_of(topic).unwrap_or(*kind) } else { *kind };
             let mut change = PendingChange {
                 since: time,
-                sync_point: status.sync_point_unless_skipped(topic),
+                sync_point: status.unfrozen_sync_point_of(topic),
                 ..change.clone()
             };
             if let Some(earlier) = status.pending.remove(&(topic.clone(), replaced)) {
@@ -98,18 +104,8 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
             loss.stream = *id;
             loss.end = counted_end.max(offsets.end);
         }
-        StatusStep::Promote { topics, is_all } => {
-            check_limit(status.promoted.len(), "promoted topics", MAX_MIRROR_ITEMS)?;
-            status.pending.retain(|(topic, _), _| !topics.contains_key(topic));
-            for (topic, baseline) in topics {
-                if status.promoted.insert(topic.clone()) && !*is_all {
-                    status.baselines.insert(topic.clone(), baseline.clone());
-                }
-            }
-            if *is_all {
-                status.has_ended = true;
-                release(status);
-            }
+        StatusStep::Promote { topics, is_all } | StatusStep::Cycle(CycleStep::Promote { topics, is_all }) => {
+            promote(status, topics, *is_all)?;
         }
         StatusStep::Resume => {
             if std::mem::take(&mut status.has_ended) {
@@ -123,8 +119,41 @@ fn change(status: &mut MirrorStatus, time: HybridTime, step: &StatusStep) -> Res
     Ok(())
 }
 
+/// A topic needs no baseline once a cycle has covered its copy.
+fn forget_baselines(status: &mut MirrorStatus) {
+    let mut baselines = std::mem::take(&mut status.baselines);
+    baselines.retain(|topic, _| {
+        status.promoted.contains(topic)
+            || status.freeze_of(topic).is_some()
+            || status.skip_of(topic).is_some()
+            || status.cycles.behind.contains_key(topic)
+    });
+    status.baselines = baselines;
+}
+
+fn promote(
+    status: &mut MirrorStatus,
+    topics: &BTreeMap<StreamName, Baseline>,
+    is_all: bool,
+) -> Result<(), Rejection> {
+    check_limit(status.promoted.len(), "promoted topics", MAX_MIRROR_ITEMS)?;
+    status.pending.retain(|(topic, _), _| !topics.contains_key(topic));
+    for (topic, baseline) in topics {
+        if status.promoted.insert(topic.clone()) && !is_all {
+            status.baselines.insert(topic.clone(), baseline.clone());
+        }
+    }
+    if is_all {
+        status.has_ended = true;
+        status.cycles.behind.clear();
+        release(status);
+    }
+    Ok(())
+}
+
 const fn reset(status: &mut MirrorStatus, time: HybridTime) {
     status.sync_point = None;
+    status.cycles.last = None;
     status.reset = time;
 }
 

@@ -2,7 +2,8 @@ use std::time::Duration;
 
 use duramen_types::kafka::TopicConfig;
 use duramen_types::mirror::{
-    MirrorOp, MirrorStamp, MirrorStatus, PartitionSync, Registration, SourceMark, StatusStep, Step, TopicStep,
+    CycleStep, Lag, MirrorOp, MirrorStamp, MirrorStatus, PartitionSync, Registration, SourceMark, StatusStep,
+    Step, TopicStep,
 };
 
 use super::*;
@@ -95,4 +96,39 @@ fn lease_reset_and_losses_survive_repeated_steps() {
         step(&mut driver, None, Step::Status(next)).unwrap();
     }
     assert_eq!((status(&driver).sync_point, status(&driver).lost_offsets()), (None, 4));
+}
+
+#[test]
+fn topic_that_is_behind_holds_back_the_safe_time_and_the_sync_point() {
+    let mut driver = Driver { state: ShardState::new(ShardId::META), term: Term::new(1) };
+    let pass_time = |driver: &mut Driver| {
+        driver.apply_at(driver.state.time().after(Duration::from_secs(1)), EntryBody::Tick);
+        driver.state.time()
+    };
+    let finish = |driver: &mut Driver, behind: &[(&str, Lag)]| {
+        let time = pass_time(driver);
+        let behind = behind.iter().map(|(name, lag)| (stream_name(name), (*lag, "why".to_owned()))).collect();
+        step(driver, None, Step::Status(StatusStep::Cycle(CycleStep::Finish { time, behind }))).unwrap();
+        (time, driver.state.mirrors().statuses().values().next().unwrap().clone())
+    };
+    pass_time(&mut driver);
+    step(&mut driver, None, Step::Status(StatusStep::Acquire(Registration::default()))).unwrap();
+
+    let (first, _) = finish(&mut driver, &[]);
+    let (second, status) = finish(&mut driver, &[("a", Lag::Delayed)]);
+    let a_fell_behind = status.cycles.safe_time(HybridTime::MAX);
+    let (third, status) = finish(&mut driver, &[("a", Lag::Stalled), ("b", Lag::Delayed)]);
+    assert!((second..third).contains(&a_fell_behind));
+    assert_eq!((status.sync_point, status.cycles.safe_time(HybridTime::MAX)), (Some(first), a_fell_behind));
+    let points = ["a", "b", "c"].map(|name| status.sync_point_of(&stream_name(name)));
+    assert_eq!(points, [first, second, third].map(Some));
+
+    // The output of `a` may still be missing from the offsets of `b`, even when `a` no longer counts.
+    let (_, status) = finish(&mut driver, &[("a", Lag::Ended), ("b", Lag::Delayed)]);
+    assert_eq!(status.sync_point, Some(second));
+    assert!(status.cycles.safe_time(HybridTime::MAX) >= third);
+    assert_eq!(status.cycles.safe_time_of(&stream_name("b"), HybridTime::MAX), a_fell_behind);
+
+    let (last, status) = finish(&mut driver, &[("a", Lag::Ended)]);
+    assert_eq!((status.sync_point, status.cycles.safe_time(last)), (Some(last), last));
 }

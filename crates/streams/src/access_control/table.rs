@@ -39,6 +39,18 @@ pub struct Token {
 }
 
 impl Token {
+    /// The rights of the mirror in a node's own process. No secret has its hash, so no client can present it.
+    #[doc(hidden)]
+    pub fn of_own_mirror() -> Self {
+        Self {
+            name: TokenName::parse("serve-mirror").expect("it keeps the rule of names"),
+            allow: [Right::Read, Right::Append, Right::Admin].into(),
+            tenant: TenantName::parse("default").ok(),
+            node: None,
+            ..Self::first(0, TokenHash::of_certificate("", 0))
+        }
+    }
+
     pub(super) fn first(node: u64, hash: TokenHash) -> Self {
         let name = TokenName::parse(&format!("admin-{node}")).expect("it keeps the rule of names");
         Self {

@@ -81,6 +81,25 @@ impl TopicCopy {
         self.partitions.keys().copied().eq(0..self.topic.config.partitions)
     }
 
+    /// Replaces the mirrored cursors with those of the topic at an earlier time. A group that had no offset in this copy then starts at the
+    /// first record.
+    #[doc(hidden)]
+    pub fn rewind_cursors(&mut self, earlier: Option<&Self>) {
+        for (index, partition) in &mut self.partitions {
+            for cursor in partition.cursors.values_mut().filter(|cursor| cursor.is_mirrored) {
+                cursor.committed =
+                    CommittedOffset { offset: partition.offsets.start, metadata: String::new() };
+            }
+            let then = earlier.and_then(|earlier| earlier.partitions.get(index));
+            let Some(then) = then.filter(|then| then.id == partition.id) else { continue };
+            for (name, cursor) in then.cursors.iter().filter(|(_, cursor)| cursor.is_mirrored) {
+                if partition.cursors.get(name).is_none_or(|present| present.is_mirrored) {
+                    partition.cursors.insert(name.clone(), cursor.clone());
+                }
+            }
+        }
+    }
+
     pub fn encode<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         self.topic.encode(out).list(&self.partitions, |out, (index, partition)| {
             out.u32(*index).u64(partition.id.get()).time(partition.created);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::status::{decode_texts, encode_texts};
-use super::{Baseline, ChangeKind, MirrorName, PendingChange, Registration, offset};
+use super::{Baseline, ChangeKind, CycleStep, MirrorName, PendingChange, Registration, offset};
 use crate::kafka::{CommittedOffset, TopicConfig};
 use crate::{
-    Choice as _, CursorName, DecodeError, HybridTime, Offset, Reader, StreamConfig, StreamId, StreamName,
-    TenantName, Writer,
+    Choice as _, CursorName, DecodeError, FeatureLevel, HybridTime, Offset, Reader, StreamConfig, StreamId,
+    StreamName, TenantName, Writer,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +62,8 @@ pub enum StatusStep {
     SetBaseline(StreamName, Baseline),
     /// Notes that the selected topics have their baselines. Those that appear later get none.
     Cover,
+    #[doc(hidden)]
+    Cycle(CycleStep),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +94,13 @@ pub enum CursorUpdate {
 }
 
 impl MirrorOp {
+    pub(crate) const fn feature_level(&self) -> FeatureLevel {
+        match self.step {
+            Step::Status(StatusStep::Cycle(_)) => FeatureLevel::TOPIC_SYNC_POINTS,
+            _ => FeatureLevel::MIRRORING,
+        }
+    }
+
     pub fn encode(&self, out: &mut Writer) {
         out.text(self.tenant.as_str()).text(self.mirror.as_str());
         out.option(self.generation.as_ref(), |out, generation| _ = out.time(*generation));
@@ -142,6 +151,7 @@ impl StatusStep {
             Self::Resume => out.u8(11),
             Self::SetBaseline(topic, baseline) => baseline.encode(out.u8(12).text(topic.as_str())),
             Self::Cover => out.u8(13),
+            Self::Cycle(step) => step.encode(out.u8(14)),
         }
     }
 
@@ -167,6 +177,7 @@ impl StatusStep {
             11 => Self::Resume,
             12 => Self::SetBaseline(reader.parsed()?, Baseline::decode(reader)?),
             13 => Self::Cover,
+            14 => Self::Cycle(CycleStep::decode(reader)?),
             other => return reader.invalid(format!("unknown step {other} for the status of a mirror")),
         })
     }

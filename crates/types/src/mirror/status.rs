@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::offset;
+use super::{CycleStatus, offset};
 use crate::choice::choice;
 use crate::{Choice as _, DecodeError, HybridTime, Offset, Reader, StreamId, StreamName, Writer};
 
@@ -179,6 +179,9 @@ pub struct MirrorStatus {
     pub promoted: BTreeSet<StreamName>,
     /// The whole mirror was promoted.
     pub has_ended: bool,
+    /// [`Self::encode`] omits this, so that release 0.4.0 can decode the rest.
+    #[doc(hidden)]
+    pub cycles: CycleStatus,
 }
 
 impl MirrorStatus {
@@ -231,6 +234,34 @@ impl MirrorStatus {
         if self.skip_of(topic).is_some() { None } else { self.sync_point }
     }
 
+    /// The last cycle, which has covered every topic that is not behind.
+    #[doc(hidden)]
+    pub fn last_cycle(&self) -> Option<HybridTime> {
+        self.cycles.last.max(self.sync_point)
+    }
+
+    /// The last cycle that has covered a topic of this name. It may be older than the topic's present copy.
+    #[doc(hidden)]
+    pub fn sync_point_of(&self, topic: &StreamName) -> Option<HybridTime> {
+        if self.skip_of(topic).is_some() {
+            None
+        } else if let Some((_, freeze)) = self.pending_of(topic).find(|(kind, _)| kind.freezes()) {
+            freeze.sync_point
+        } else {
+            self.unfrozen_sync_point_of(topic)
+        }
+    }
+
+    /// Like [`Self::sync_point_of`], but ignores the sync point that a freeze has stored.
+    #[doc(hidden)]
+    pub fn unfrozen_sync_point_of(&self, topic: &StreamName) -> Option<HybridTime> {
+        match self.cycles.behind.get(topic) {
+            _ if self.skip_of(topic).is_some() => None,
+            Some(behind) => behind.sync_point,
+            None => self.last_cycle(),
+        }
+    }
+
     /// Why the topic is frozen, if it is.
     pub fn freeze_of(&self, topic: &StreamName) -> Option<ChangeKind> {
         self.pending_of(topic).map(|(kind, _)| kind).find(|kind| kind.freezes())
@@ -281,6 +312,7 @@ impl MirrorStatus {
             baselines: reader.sorted(|reader| Ok((reader.parsed()?, Baseline::decode(reader)?)))?,
             promoted: reader.set(Reader::parsed)?,
             has_ended: reader.bool()?,
+            cycles: CycleStatus::default(),
         })
     }
 }

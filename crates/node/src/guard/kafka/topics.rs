@@ -103,8 +103,9 @@ impl Client<'_> {
                 let topic = topic?;
                 match cluster.topic(&mut lookup, &topic).await {
                     Err(error)
-                        if error.code == ErrorCode::UnknownTopicOrPartition && creations.next().is_some() => {
-                    }
+                        if error.code == ErrorCode::UnknownTopicOrPartition
+                            && !crate::mirror::expects_topic(&directory.local, &topic)
+                            && creations.next().is_some() => {}
                     result => return result,
                 }
                 lookup.forget_excerpts();

@@ -34,12 +34,14 @@ export async function loadAllMirrors(api) {
  * What is wrong with a mirror, with the most urgent problem first.
  * @param {Mirror} mirror
  */
-function problemsOf({ state, sync_point, pending, skipped }) {
+function problemsOf({ state, sync_point, pending, behind, skipped }) {
   const problems = [];
   if (state !== "running") problems.push(`is ${state}`);
   else if (sync_point === null) problems.push("has no sync point yet");
   else if (now() - sync_point > MAX_SYNC_AGE) problems.push("is behind");
   if (pending.length) problems.push(`has ${counted(pending.length, "pending change")}`);
+  const stalled = behind.filter((topic) => topic.state === "stalled");
+  if (stalled.length) problems.push(`has ${counted(stalled.length, "stalled topic")}`);
   if (Object.keys(skipped).length) problems.push("skips topics or groups");
   return problems;
 }

@@ -9,6 +9,7 @@ import { h } from "../dom.js";
 import { counted, dateTime, exactTime, sentence, shellWords, visible } from "../format.js";
 
 const SHOWN_CHANGES = 20;
+const SAFE_OFFSETS = "Restores take all group offsets from before it fell behind.";
 
 /**
  * The mirrors at the route's time. A token that covers only some streams sees none.
@@ -45,9 +46,11 @@ function syncPoint({ sync_point }) {
  * @param {Mirror[]} mirrors
  */
 export function mirrorsCard(route, mirrors) {
-  const problems = (/** @type {Mirror} */ { pending, skipped, waiting_for, lost_offsets }) => {
+  const problems = (/** @type {Mirror} */ { pending, behind, skipped, waiting_for, lost_offsets }) => {
+    const topicLink = (/** @type {string} */ name) => link(route.to("stream", { name }), name);
     const lines = [
-      ...pending.map(({ topic, kind }) => [link(route.to("stream", { name: topic }), topic), " ", badge("danger", kind)]),
+      ...pending.map(({ topic, kind }) => [topicLink(topic), " ", badge("danger", kind)]),
+      ...behind.map(({ topic, state, since }) => [topicLink(topic), " ", badge("warning", state), " since ", dateTime(since)]),
       ...Object.entries(skipped).map(([what, reason]) => visible(`Skipped ${what}: ${reason}`)),
     ];
     return [
@@ -61,6 +64,7 @@ export function mirrorsCard(route, mirrors) {
     ["Mirror", ({ name }) => name, "name"],
     ["State", ({ state }) => badge(state === "running" ? "neutral" : "warning", state)],
     ["Sync point", syncPoint, "wrap"],
+    ["ACLs", ({ acls, acl_error }) => (acl_error ? visible(`Not updated: ${acl_error}`) : String(acls ?? "")), "wrap"],
     ["Pending changes and delays", problems, "wrap"],
   ]);
   return mirrors.length > 0 && card("Mirrors of Kafka", rows);
@@ -74,6 +78,9 @@ export function mirrorNotices(mirror, name) {
   const accept = () => h("code", {}, `duramenctl mirror accept ${mirror.name} ${name}`);
   return [
     notice("info", `This topic belongs to the mirror ${mirror.name}, and is read-only.`, "Sync point: ", syncPoint(mirror)),
+    ...mirror.behind
+      .filter(({ topic }) => topic === name)
+      .map(({ state, reason }) => notice("warning", `This topic is ${state}.`, visible(sentence(reason)), " ", SAFE_OFFSETS)),
     ...mirror.pending
       .filter(({ topic }) => topic === name)
       .map(({ kind, detail }) => notice("warning", `Pending change: ${kind}`, visible(sentence(detail)), " To apply it, run ", accept())),

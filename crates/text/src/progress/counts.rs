@@ -1,4 +1,4 @@
-//! Progress on standard error: a bar on a terminal, and otherwise a periodic line.
+//! The progress of a count, on standard error: a bar on a terminal, and otherwise a periodic line.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-pub struct Progress {
+#[derive(Debug)]
+pub struct CountDisplay {
     /// The progress bar, which is hidden if standard error is not a terminal.
     bar: ProgressBar,
     verb: &'static str,
@@ -16,7 +17,7 @@ pub struct Progress {
     next_line: Cell<Option<Duration>>,
 }
 
-impl Progress {
+impl CountDisplay {
     pub fn new(verb: &'static str, unit: &'static str, as_json: bool) -> Self {
         let bar = ProgressBar::new(0).with_finish(ProgressFinish::AndClear);
         if let Ok(style) = ProgressStyle::with_template(&format!(
@@ -45,7 +46,7 @@ impl Progress {
         let elapsed = self.bar.elapsed();
         if self.next_line.get().is_some_and(|due| elapsed >= due) {
             self.next_line.set(Some(elapsed + REPORT_INTERVAL));
-            eprintln!("{} {done} of {total} {} after {} s", self.verb, self.unit, elapsed.as_secs());
+            crate::eprintln!("{} {done} of {total} {} after {} s", self.verb, self.unit, elapsed.as_secs());
         }
     }
 }
