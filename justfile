@@ -123,9 +123,11 @@ kafka *arguments:
     cargo build --release --locked --workspace --bins
     DURAMEN_KAFKA_KILLS="${DURAMEN_KAFKA_KILLS:-50}" tests/kafka/check "${CARGO_TARGET_DIR:-target}/release" {{ arguments }}
 
-# Test mirrors against Apache Kafka on an optimised build, with 100 kills
+# Test mirrors against Apache Kafka on an optimised build, with 100 kills, and then restore whole clusters
 mirrors:
     DURAMEN_KAFKA_KILLS=100 just kafka -k test_mirror -o faulthandler_timeout=3600
+    flink=$(tests/kafka/flink/build) && older=$(tests/kafka/apache/older) && \
+      FLINK=$flink OLDER_KAFKA=$older just kafka -o python_files=long_mirror.py -o faulthandler_timeout=3600
 
 # Compare six real nodes with a model through faults and restores (needs root): `just checker --minutes 60`
 checker *arguments:

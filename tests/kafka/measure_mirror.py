@@ -1,16 +1,18 @@
 """Measures a mirror: `tests/kafka/check target/release -s -o python_files=measure_mirror.py`. It is not part of the test suite."""
 
+import os
 import statistics
 import time
 from datetime import UTC, datetime
 
 import pytest
+from batches import batch, numbered
 from brokers import ApacheKafka
-from librdkafka import new_producer
+from librdkafka import deliver, new_producer
 from measure_scaling import seconds
 from mirrored import Mirror
-from node import Node
-from processes import peak_memory
+from node import BINARIES, Node
+from processes import peak_memory, start, wait_for
 from raw import RawClient
 from store import LATENCY_SECONDS, Store
 
@@ -31,19 +33,19 @@ def system(tmp_path, topic):
 
 def produce(addresses, topic, partitions, size, rate=float("inf"), each_second=lambda: None):
     """Returns the bytes per second. Ten consecutive records go to each partition."""
-    errors, start = [], time.monotonic()
+    errors, began = [], time.monotonic()
     settings = {"linger.ms": 20, "queue.buffering.max.kbytes": 128 << 10, "delivery.report.only.error": True}
     producer = new_producer(addresses, settings | {"on_delivery": lambda error, _: errors.append(error)})
     for number in range(size // len(VALUE)):
         if number % 100 == 0:
-            time.sleep(max(0, start + number * len(VALUE) / rate - time.monotonic()))
+            time.sleep(max(0, began + number * len(VALUE) / rate - time.monotonic()))
             while len(producer) > 10_000:
                 producer.poll(0.005)
         if number * len(VALUE) % rate == 0:
             each_second()
         producer.produce(topic, VALUE, partition=number // 10 % partitions)
     assert (producer.flush(PATIENCE_SECONDS), errors) == (0, [])
-    return size / (time.monotonic() - start)
+    return size / (time.monotonic() - began)
 
 
 def test_sync_point_under_load_and_promotion(system, topic, group):
@@ -92,3 +94,44 @@ def test_memory(system, topic):
         mirror.sync(PATIENCE_SECONDS)
         mirror.sync(PATIENCE_SECONDS)
         print(f"\n10,000 partitions: {peak_memory(mirror.process) >> 20} MiB")
+
+
+def test_sync_points_beside_a_stalled_topic_and_deletions(system, topic):
+    kafka, _, mirror = system
+    scratch, ages = numbered(f"{topic}-scratch", 12), []
+    for name in topic, f"{topic}-stalled", *scratch:
+        kafka.client.create(name)
+    producer = new_producer(kafka.addresses, {"transactional.id": topic, "transaction.timeout.ms": 600_000})
+    producer.init_transactions(PATIENCE_SECONDS)
+    producer.begin_transaction()
+    deliver(producer, f"{topic}-stalled", ["open"])
+    with mirror:
+        wait_for("the stalled topic", lambda: mirror.status()["behind"], PATIENCE_SECONDS)
+        for second in range(10 * len(scratch)):
+            if second % 10 == 0:
+                kafka.client.delete(scratch.pop())
+            kafka.client.produce(topic, batch(["x"]))
+            time.sleep(1)
+            ages.append((datetime.now(UTC) - datetime.fromisoformat(mirror.status()["topic_sync_point"])).total_seconds())
+    # The cycle that has found the stalled topic has waited for it.
+    print(f"\nthe other topics' sync point is {statistics.quantiles(ages[10:], n=100)[98]:.1f} s old at p99")
+
+
+def test_restore_of_many_topics(system, topic, tmp_path):
+    kafka, node, mirror = system
+    for name in numbered(topic, 1000):
+        kafka.client.create(name)
+        kafka.client.produce(name, batch(numbered("record", 100)))
+        kafka.client.commit(name, name, 50)
+    with mirror:
+        mirror.sync(PATIENCE_SECONDS)
+    node.ctl("archive", "flush")
+    node.kill()
+    kafka.brokers[0].kill()
+    with ApacheKafka(tmp_path, settings={"log.index.size.max.bytes": 1 << 14}) as target:
+        (tmp_path / "new.properties").write_text(f"bootstrap.servers={target.addresses}\n")
+        began = time.monotonic()
+        process = start(tmp_path / "restore.log", BINARIES / "duramen-restore", "kafka", "new.properties", "*", "--archive", node.archive)
+        _, status, usage = os.wait4(process.pid, 0)
+        assert status == 0, (tmp_path / "restore.log").read_text()
+        print(f"\n1,000 topics: {time.monotonic() - began:.0f} s and {usage.ru_maxrss >> 10} MiB")

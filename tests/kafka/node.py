@@ -40,6 +40,8 @@ class Node:
         self.binary = BINARIES / "duramen"
         # A command that runs the binary.
         self.prefix: list[str] = []
+        # The arguments of `serve` that are not settings.
+        self.arguments: list[str | Path] = []
         self.ca: Path | None = None
         # The token for `ctl` and `admin`, if they need one.
         self.token_file: Path | None = None
@@ -55,7 +57,7 @@ class Node:
 
     def spawn(self, overrides: dict[str, object] | None = None) -> None:
         options = [f"--set={key}={value}" for key, value in (self.settings | (overrides or {})).items() if value is not None]
-        self.process = start(self.log, *self.prefix, self.binary, "serve", *options)
+        self.process = start(self.log, *self.prefix, self.binary, "serve", *options, *self.arguments)
 
     def start(self, overrides: dict[str, object] | None = None) -> None:
         self.spawn(overrides)

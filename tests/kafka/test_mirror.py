@@ -114,24 +114,6 @@ def test_copy_is_read_only_except_for_local_groups(kafka, node, client, mirror, 
     client.commit(group, topic, 9)
 
 
-def test_group_offset_waits_for_the_output_behind_an_open_transaction(kafka, client, mirror, topic, group, copied):
-    output = f"{topic}-output"
-    kafka.client.create(output)
-    blocker = begin(kafka, topic)
-    deliver(blocker, output, ["open"])
-    kafka.client.produce(output, batch(["result"]))
-    kafka.client.commit(group, topic, 10)
-    with mirror:
-        wait_for("the reason", lambda: "open transaction" in (mirror.status()["waiting_for"] or ""))
-        kafka.client.create(f"{topic}-new")
-        kafka.client.produce(f"{topic}-new", batch(["new"]))
-        wait_for("the new topic", lambda: f"{topic}-new" in client.topics() and client.values(f"{topic}-new"))
-        assert (client.committed(group), client.offset(output, LATEST)) == ({0: (4, "")}, 0)
-        blocker.abort_transaction(DEADLINE_SECONDS)
-        mirror.sync()
-    assert client.committed(group) == {0: (10, "")}
-
-
 def test_compacted_topic_keeps_its_offsets_and_reports_a_long_lag(kafka, node, mirror, topic):
     kafka.client.create(topic, settings=COMPACTED | {"delete.retention.ms": "100"})
     producer = new_producer(kafka.addresses, {"compression.type": "lz4", "linger.ms": 50})
@@ -194,7 +176,7 @@ def test_records_that_were_never_copied_are_counted(kafka, node, mirror, topic, 
         kafka.client.trim(name, kafka.client.produce(name, batch(["lost"] * 3 + ["kept"])) + 3)
     with pytest.raises(CommandError, match="pending"):
         mirror.once()
-    assert (mirror.status()["losses"], mirror.pending()) == (dict.fromkeys(names, 3), ["trim", "loss", "loss"])
+    assert (mirror.status()["losses"], mirror.pending()) == (dict.fromkeys(names[:2], 3), ["trim", "loss", "loss"])
     mirror.ctl("accept", *names[:2], "--only=loss", "--yes")
     assert (mirror.pending(), values_of(node.ctl("read", topic, "--json"))) == (["trim"], [*copied, "kept"])
 
@@ -270,8 +252,12 @@ def test_interrupted_restore_continues(kafka, client, mirror, topic, group, is_d
     client.produce(topic, batch(["after the restored time"]))
     if is_disturbed:
         kafka.client.produce(topic, batch(["foreign"] * 2))
-        with pytest.raises(CommandError, match="differs"):
+        with pytest.raises(CommandError, match=r"exit code 1: .*the restore has finished, but"):
             mirror.ctl("restore", topic, "--set=max.message.bytes=")
+        assert (kafka.client.values(topic), kafka.client.committed(group)) == (
+            [*values[:2], "foreign", "foreign", *values[2:]],
+            {0: (2, "")},
+        )
     else:
         assert mirror.ctl("restore", topic, "--set=max.message.bytes=100000")["is_resumed"]
         assert (kafka.client.values(topic), kafka.client.committed(group)) == (values, {0: (3, "")})

@@ -126,6 +126,29 @@ def test_signs_in_with(kafka, node, client, topic, group, tmp_path, method):
 
 
 @pytest.mark.slow
+def test_signs_in_with_the_properties_of_a_java_client(kafka, node, client, topic, tmp_path):
+    kafka.client.create(topic)
+    kafka.client.produce(topic, batch(["a"]))
+    set_access(kafka, topic, ["READ", "DESCRIBE_CONFIGS"])
+    run(tmp_path, "keytool", "-importcert", "-noprompt", "-file", kafka.directory / "ca.pem", "-keystore", "ca", "-storepass", "changeit")
+    (tmp_path / "client.properties").write_text(f"""
+        bootstrap.servers = {kafka.brokers[0].host}:{SASL_PORT}
+        security.protocol = SASL_SSL
+        sasl.mechanism = SCRAM-SHA-512
+        sasl.jaas.config = org.apache.kafka.common.security.scram.ScramLoginModule required \\
+            username="backup" password='secret';
+        ssl.truststore.location = ca
+        ssl.truststore.password = changeit
+        acks = all
+    """)
+    mirror = Mirror(node, "", topic)
+    mirror.kafka = {"properties_file": tmp_path / "client.properties"}
+    mirror.configure()
+    mirror.once()
+    assert client.values(topic) == ["a"]
+
+
+@pytest.mark.slow
 def test_failed_token_request_and_later_sign_in_are_retried(kafka, node, client, topic, tmp_path):
     kafka.client.create(topic)
     kafka.client.produce(topic, batch(["a"]))

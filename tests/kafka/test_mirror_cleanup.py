@@ -59,7 +59,7 @@ def test_earlier_compaction_is_pending_while_copying_continues(kafka, client, mi
     kafka.client.produce(topic, batch(["new"], key=b"a"))
     fails("has a pending change", mirror.once)
     assert client.offset(topic, LATEST) == 1 and client.settings(topic).items() >= old.items()
-    assert has_warning(mirror.ctl("restore", topic, "--as", f"new-{topic}", "--dry-run"), "combine Kafka's old and new")
+    assert has_warning(mirror.ctl("restore", topic, "--as", f"new-{topic}", "--dry-run"), "the settings from before their change")
     mirror.ctl("accept", topic, "--yes")
     assert client.settings(topic).items() >= change.items()
 

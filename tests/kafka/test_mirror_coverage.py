@@ -137,11 +137,11 @@ def test_truncation_needs_a_copy_of_the_records(kafka, mirror, topic, copied):
     assert has_warning(mirror.ctl("restore", topic, "--truncate", "--yes", "--force"), "the mirror is stopped")
 
 
-def test_unfinished_restore_deletes_nothing_and_is_not_mirrored(kafka, client, mirror, topic, copied):
+def test_unfinished_restore_deletes_nothing_and_its_settings_are_not_mirrored(kafka, client, mirror, topic, copied):
     kafka.client.produce(topic, batch(["x" * 5000]))
     mirror.once()
     fails("exit code 3", mirror.ctl, "restore", topic, "--truncate", "--yes", "--set=max.message.bytes=1000")
-    fails("has not finished", mirror.once)
+    fails("has them twice", mirror.once)
     assert (kafka.client.offset(topic, EARLIEST), client.settings(topic)["retention.ms"]) == (0, str(7 * DAY_MS))
 
 
@@ -376,7 +376,7 @@ def test_interrupted_restore_continues_after_its_copy_is_deleted(kafka, mirror, 
     fails("exit code 3", mirror.ctl, "restore", topic, "--set=max.message.bytes=1000")
     fails("frozen", mirror.once)
     mirror.ctl("accept", topic, "--yes")
-    fails("has not finished", mirror.once)
+    mirror.once()
     mirror.ctl("restore", topic, "--set=max.message.bytes=100000")
     assert (kafka.client.values(topic), kafka.client.committed(group)) == ([*copied, "x" * 5000], {0: (4, "")})
 

@@ -128,11 +128,19 @@ def test_broker_from_a_disk_snapshot_freezes_the_topic(tmp_path, node, topic):
     assert [values_of(node.ctl("read", name, "--json")) for name in names] == [["first history"]] * 3
 
 
-def test_killed_restore_has_each_record_once(kafka, mirror, topic, group):
+@pytest.fixture
+def forgetful_kafka(tmp_path):
+    """It forgets a producer of old records within a second."""
+    with ApacheKafka(tmp_path, settings={"producer.id.expiration.ms": 1000, "producer.id.expiration.check.interval.ms": 200}) as kafka:
+        yield kafka
+
+
+def test_killed_restore_has_each_record_once(forgetful_kafka, node, topic, group):
+    kafka, mirror = forgetful_kafka, Mirror(node, forgetful_kafka.addresses, topic)
     values = numbered("x" * 100, 50 * KILLS)
     kafka.client.create(topic, PARTITIONS)
     for index in range(PARTITIONS):
-        kafka.client.produce(topic, batch(values), index)
+        kafka.client.produce(topic, batch(values, timestamp=int(time.time() - 3600) * 1000), index)
         kafka.client.commit(group, topic, index, index)
     mirror.once()
     kafka.client.delete(topic)

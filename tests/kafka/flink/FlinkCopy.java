@@ -13,14 +13,18 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
 /**
  * Copies the topic "input" to "output" exactly once. The job fails when it first sees a value that starts with "fail".
- * The arguments are the brokers and the naming strategy of the transactions.
+ * The arguments are the brokers and the naming strategy of the transactions. System properties may add "execution." settings.
  */
 final class FlinkCopy {
     private static final Set<String> FAILED = ConcurrentHashMap.newKeySet();
 
     public static void main(String[] arguments) throws Exception {
         var settings = Map.of("execution.checkpointing.interval", "2s", "rest.bind-address", "127.0.0.1", "jobmanager.bind-host", "127.0.0.1");
-        var environment = StreamExecutionEnvironment.createLocalEnvironment(2, Configuration.fromMap(settings));
+        var configuration = Configuration.fromMap(settings);
+        for (String name : System.getProperties().stringPropertyNames()) {
+            if (name.startsWith("execution.")) configuration.setString(name, System.getProperty(name));
+        }
+        var environment = StreamExecutionEnvironment.createLocalEnvironment(2, configuration);
         var text = new SimpleStringSchema();
         var source = KafkaSource.<String>builder().setBootstrapServers(arguments[0]).setTopics("input").setValueOnlyDeserializer(text);
         var sink = KafkaSink.<String>builder()
