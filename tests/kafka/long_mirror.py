@@ -205,6 +205,13 @@ def test_round_trip_on_an_older_kafka(tmp_path, version):
         assert (contents(kafka.addresses), acls(kafka)) == original
 
 
+@pytest.fixture
+def kafka(tmp_path):
+    """Flink's transactions may last an hour."""
+    with ApacheKafka(tmp_path, settings={"transaction.max.timeout.ms": 3_600_000}) as kafka:
+        yield kafka
+
+
 def test_flink_resumes_from_its_checkpoint_with_kept_offsets(tmp_path, kafka, node):
     checkpoints = tmp_path / "checkpoints"
 
@@ -219,7 +226,7 @@ def test_flink_resumes_from_its_checkpoint_with_kept_offsets(tmp_path, kafka, no
                 job.kill()
 
     def wait_for_output(expected):
-        wait_for("the output", lambda: values(kafka, "output") == expected, PATIENCE_SECONDS)
+        wait_for("the output", lambda: values(kafka, "output") == expected, 3 * DEADLINE_SECONDS)
 
     for name in "input", "output":
         kafka.client.create(name)

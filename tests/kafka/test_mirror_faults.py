@@ -196,6 +196,9 @@ def test_running_clients_skip_nothing_after_a_forced_promotion(tmp_path, topic):
         mirror, busy = Mirror(cluster.nodes[0], kafka.addresses, topic, sync_interval="2s"), f"{topic}-busy"
         kafka.client.create(topic, PARTITIONS)
         kafka.client.create(busy)
+        # Without a group membership, librdkafka gives up if Kafka's coordinator is not ready yet.
+        kafka.client.call("FindCoordinator", 2, key="unjoined")
+        kafka.client.committed("unjoined")
         producer = stack.enter_context(new_producer(kafka.addresses, {"enable.idempotence": True, "reconnect.backoff.max.ms": 500}))
         java_producer = stack.enter_context(JavaProducer(tmp_path, kafka.addresses, busy))
         committing = {"group.id": f"{topic}-java", "enable.auto.commit": "true", "auto.commit.interval.ms": 200}
