@@ -305,7 +305,7 @@ EXPECTATIONS: dict[str, list[Expectation]] = {
     **{f"archive/{title}": [no_series] for title in ["Copy lag", "Copy recovery point age", "Copied branches", "Copied bytes"]},
     **{f"archive/{title}": [no_series] for title in ["Reported copy lag", "Copy report age"]},
     **{f"overview/{title}": [no_series] for title in ["Shards per node", "Leaders per node", "Shard moves"]},
-    **{f"log/Mirror {title}": [no_series] for title in ["sync point age", "skips", "changes", "losses"]},
+    **{f"log/Mirror {title}": [no_series] for title in ["sync point age", "recovery point age", "skips", "changes", "losses"]},
     **{f"log/Table {title}": [no_series] for title in ["state", "lag", "backlog", "size"]},
     "log/Applied records": [no_series],
     "log/Rejected records": [no_series],
