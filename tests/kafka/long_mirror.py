@@ -129,7 +129,7 @@ def test_applications_continue_after_kafka_and_the_node_are_destroyed(tmp_path):
             mirror.sync(PATIENCE_SECONDS)
             assert mirror.differences() == []
             (records, settings, unread), bindings = contents(kafka.addresses), acls(kafka)
-        for path in node.data, tmp_path / "state", *(broker.data for broker in kafka.processes):
+        for path in node.data, *(broker.data for broker in kafka.processes):
             shutil.rmtree(path)
 
         with ApacheKafka(tmp_path, 3, WITH_ACLS | {"min.insync.replicas": 2}) as kafka:
