@@ -2,6 +2,7 @@
 
 import os
 import statistics
+import subprocess
 import time
 from datetime import UTC, datetime
 
@@ -131,7 +132,8 @@ def test_restore_of_many_topics(system, topic, tmp_path):
     with ApacheKafka(tmp_path, settings={"log.index.size.max.bytes": 1 << 14}) as target:
         (tmp_path / "new.properties").write_text(f"bootstrap.servers={target.addresses}\n")
         began = time.monotonic()
-        process = start(tmp_path / "restore.log", BINARIES / "duramen-restore", "kafka", "new.properties", "*", "--archive", node.archive)
+        command = [BINARIES / "duramen-restore", "kafka", "new.properties", "*", "--archive", node.archive]
+        process = start(tmp_path / "restore.log", *command, stdout=subprocess.DEVNULL)
         _, status, usage = os.wait4(process.pid, 0)
         assert status == 0, (tmp_path / "restore.log").read_text()
         print(f"\n1,000 topics: {time.monotonic() - began:.0f} s and {usage.ru_maxrss >> 10} MiB")
