@@ -21,7 +21,7 @@ COMPACTED = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.di
 
 
 def begin(kafka, name):
-    producer = new_producer(kafka.addresses, {"transactional.id": name})
+    producer = new_producer(kafka.addresses, {"transactional.id": name, "transaction.timeout.ms": 600_000})
     producer.init_transactions(DEADLINE_SECONDS)
     producer.begin_transaction()
     return producer

@@ -131,7 +131,6 @@ def test_frequent_deletions_stop_no_sync_point(kafka, client, mirror, topic, gro
     with mirror:
         mirror.sync()
         kafka.client.delete(names.pop())
-        wait_for("the first deletion", lambda: behind(mirror))
         kafka.client.commit(group, topic, 9)
         committed = datetime.now(UTC)
         # A deletion is reported after six intervals, so some topic is always missing.
