@@ -49,7 +49,7 @@ pub(crate) struct Nodes {
     /// The index of the node to try first. It advances after each connection, because the previous node may have caused the reconnect.
     next: Arc<AtomicUsize>,
     node_timeout: Duration,
-    /// It replaces the hosts.
+    /// The connection to a node in this process, which is used instead of the hosts.
     pub(crate) in_process: Option<InProcess>,
 }
 

@@ -84,7 +84,10 @@ impl Acceptance {
 
     /// Whether it deletes a record that a group has not read. The inputs of Kafka Streams have already passed such a record.
     pub(crate) async fn deletes_unread_records(&self, mirror: &Mirror) -> Result<bool> {
-        let Some(copy) = self.copy.as_ref().filter(|_| self.deletes_copy()) else { return Ok(false) };
+        if !self.deletes_copy() {
+            return Ok(false);
+        }
+        let Some(copy) = &self.copy else { return Ok(false) };
         for (index, partition) in &copy.partitions {
             let cursors = partition.cursors.values().filter(|cursor| cursor.is_mirrored);
             let first_unread = match cursors.map(|cursor| cursor.committed.offset).min() {

@@ -80,7 +80,7 @@ impl Default for Config {
 pub(crate) struct KafkaConfig {
     pub(crate) bootstrap: Vec<String>,
     pub(crate) cluster_id: Option<String>,
-    /// It replaces all the following keys.
+    /// A Kafka client's properties file, which replaces all the following keys.
     pub(crate) properties_file: Option<PathBuf>,
     pub(crate) tls: bool,
     pub(crate) ca_file: Option<PathBuf>,
@@ -175,8 +175,8 @@ impl Config {
         } else {
             Self::read_toml(file)?
         };
-        if let Some(properties) =
-            config.kafka.properties_file.as_ref().filter(|_| config.kafka.bootstrap.is_empty())
+        if config.kafka.bootstrap.is_empty()
+            && let Some(properties) = &config.kafka.properties_file
         {
             config.kafka.bootstrap = Properties::read(properties)?.bootstrap()?;
         }

@@ -154,7 +154,9 @@ fn print(name: &MirrorName, status: &Status, topics: &Topics, archive: &MirrorAr
     if behind.len() > MAX_LISTED_BEHIND {
         fields.push(("behind", counted(behind.len() - MAX_LISTED_BEHIND, "further topic")));
     }
-    if let Some(point) = stored.last_cycle().filter(|_| !behind.is_empty()) {
+    if !behind.is_empty()
+        && let Some(point) = stored.last_cycle()
+    {
         fields.push(("other topics", format!("complete up to {}", with_age(point, status.time))));
     }
     if !stored.promoted.is_empty() {

@@ -298,9 +298,8 @@ impl<'a> Properties<'a> {
         let url = self
             .take(&["sasl.oauthbearer.token.endpoint.url"])
             .or(options.take(&["oauth.token.endpoint.uri"]));
-        let file = url.as_deref().and_then(|url| {
-            url::Url::parse(url).ok()?.to_file_path().ok().filter(|_| url.starts_with("file:"))
-        });
+        let file_url = url.as_deref().filter(|url| url.starts_with("file:"));
+        let file = file_url.and_then(|url| url::Url::parse(url).ok()?.to_file_path().ok());
         if let Some(file) =
             file.or_else(|| options.take(&["oauth.access.token.location"]).map(|path| self.path(&path)))
         {

@@ -34,12 +34,14 @@ impl AclRestore {
         mirrors: &[Option<MirrorName>],
         topics: &[TopicRestore],
     ) -> Result<Self> {
-        let Some(mirror) = mirrors[0].as_ref().filter(|_| mirrors.iter().all(|other| *other == mirrors[0]))
-        else {
-            return Err(Error::rejected(
-                "--acls needs the topics of one mirror",
-                "restore the others separately",
-            ));
+        let mirror = match &mirrors[0] {
+            Some(mirror) if mirrors.iter().all(|other| *other == mirrors[0]) => mirror,
+            _ => {
+                return Err(Error::rejected(
+                    "--acls needs the topics of one mirror",
+                    "restore the others separately",
+                ));
+            }
         };
         let status = catalog.then[mirror].stored.cycles.acls.clone().unwrap_or_default();
         let mut selected = read(catalog, mirror, catalog.as_of).await?;

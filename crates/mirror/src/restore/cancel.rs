@@ -22,7 +22,7 @@ use crate::{Config, Error, Result};
 #[derive(Debug)]
 pub(super) struct Cancellation {
     pub(super) target: Target,
-    /// Its checkpoints are behind the restore's last batches.
+    /// The restore's progress, with each checkpoint moved past its last batch.
     pub(super) progress: Progress,
     /// The offsets between the restore's first and last record in each partition.
     pub(super) written: BTreeMap<u32, Range<Offset>>,

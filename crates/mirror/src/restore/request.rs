@@ -17,7 +17,7 @@ pub(super) struct Request {
     pub(super) excluded: Vec<TopicPattern>,
     pub(super) options: RestoreOptions,
     pub(super) mode: Mode,
-    /// With this, no record is written, and only the offsets of the matching groups are.
+    /// The pattern of `--groups-only`, which writes the offsets of the matching groups and no record.
     pub(super) only_groups: Option<WildMatch>,
     pub(super) groups_as_of: Option<HybridTime>,
     pub(super) restores_acls: bool,

@@ -22,7 +22,7 @@ pub(super) const SUSPENDED: [(&str, &str); 4] = [
 pub(super) const FUTURE_LIMIT: &str = "message.timestamp.after.max.ms";
 pub(super) const PAST_LIMIT: &str = "message.timestamp.before.max.ms";
 pub(super) const DIFFERENCE_LIMIT: &str = "message.timestamp.difference.max.ms";
-/// These are lifted only when Kafka rejects a batch.
+/// The limits on timestamps, which are lifted only when Kafka rejects a batch.
 pub(super) const TIMESTAMP_LIMITS: [&str; 3] = [FUTURE_LIMIT, PAST_LIMIT, DIFFERENCE_LIMIT];
 
 fn is_temporary(name: &str) -> bool {

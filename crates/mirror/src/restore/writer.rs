@@ -131,7 +131,9 @@ impl<'a> PartitionWriter<'a> {
             return Err(Error::rejected(what, START_AGAIN));
         }
         let found = scanner.advance(&mut checkpoint).await?;
-        if let Some(offset) = scanner.foreign.first().filter(|_| self.progress.keeps_compaction) {
+        if self.progress.keeps_compaction
+            && let Some(offset) = scanner.foreign.first()
+        {
             return Err(self.interrupted_by_foreign_record(offset));
         }
         self.checkpoint = checkpoint;

@@ -58,7 +58,7 @@ impl View {
 }
 
 enum Outcome {
-    /// It has a baseline if that is newer than the view.
+    /// The topic is copied. The baseline is present if it is newer than the view.
     Copied(TopicFacts, Option<Baseline>),
     Skipped(String),
     /// The topic's copy is frozen, and the mirror has nothing to copy under its name.

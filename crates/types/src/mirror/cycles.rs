@@ -13,11 +13,11 @@ choice! {
     /// Why a topic is behind.
     #[non_exhaustive]
     pub enum Lag {
-        /// It should catch up by itself.
+        /// The topic should catch up by itself.
         Delayed = "delayed",
-        /// It needs an operator.
+        /// The topic needs an operator.
         Stalled = "stalled",
-        /// It is deleted, excluded or skipped, so the mirror expects nothing more of it.
+        /// The topic is deleted, excluded or skipped, so the mirror expects nothing more of it.
         Ended = "ended",
     }
 }

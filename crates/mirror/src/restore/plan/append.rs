@@ -83,7 +83,7 @@ fn choose_records(draft: &mut Draft<'_>) -> Result {
         && replacement.is_none()
         && draft.restore.plan.topic == name
         && draft.topic_id.is_some_and(|id| is_same_id(id, source_id(&draft.copy.topic.config)));
-    let trim = pending(ChangeKind::Trim).filter(|_| is_same_topic);
+    let trim = if is_same_topic { pending(ChangeKind::Trim) } else { None };
     if is_same_topic && trim.is_none() {
         let what = format!("Kafka's topic {name} has lost no records that the copy keeps");
         return Err(Error::rejected(
@@ -102,9 +102,11 @@ fn choose_records(draft: &mut Draft<'_>) -> Result {
         let start = SourcePosition { offset: copy.offsets.start, skip: 0 };
         let first = reached.filter(|reached| reached.offset >= start.offset).unwrap_or(start);
         is_continued |= first != start;
-        let end = match change.as_ref().filter(|_| is_same_topic) {
-            Some(trim) => trim.offsets.get(index).map_or(Offset::ZERO, |start| copy.offsets.end.min(*start)),
-            None => copy.offsets.end,
+        let end = match &change {
+            Some(trim) if is_same_topic => {
+                trim.offsets.get(index).map_or(Offset::ZERO, |start| copy.offsets.end.min(*start))
+            }
+            _ => copy.offsets.end,
         };
         let partition = PartitionProgress {
             stream: copy.id,

@@ -63,8 +63,11 @@ pub(super) async fn choose_cursors(draft: &mut Draft<'_>) -> Result {
     let safe_time =
         draft.mirror.as_ref().map_or(as_of, |(_, status)| status.stored.cycles.safe_time_of(&name, as_of));
     let stored = if draft.plan().is_resumed { draft.progress().topic.groups_as_of } else { Some(safe_time) };
-    let time =
-        stored.filter(|_| !request.options.skips_groups).map(|stored| request.groups_as_of.unwrap_or(stored));
+    let time = if request.options.skips_groups {
+        None
+    } else {
+        stored.map(|stored| request.groups_as_of.unwrap_or(stored))
+    };
     draft.progress().topic.groups_as_of = time;
     let Some(time) = time else {
         draft.copy.partitions.values_mut().for_each(|partition| partition.cursors.clear());
@@ -131,9 +134,10 @@ async fn rewind(draft: &mut Draft<'_>, time: HybridTime, is_safe_time: bool) -> 
 
 async fn rewind_ordinary_topic(draft: &mut Draft<'_>, time: HybridTime) -> Result {
     let plan = &draft.restore.plan;
-    let Some(client) = draft.context.catalog.backup.node().filter(|_| time < plan.as_of) else {
+    if time >= plan.as_of {
         return Ok(());
-    };
+    }
+    let Some(client) = draft.context.catalog.backup.node() else { return Ok(()) };
     let mut earlier = client.topic_copy(&plan.source, Some(time)).await?;
     for copy in earlier.iter_mut().chain([&mut draft.copy]) {
         let cursors = copy.partitions.values_mut().flat_map(|partition| partition.cursors.values_mut());
@@ -168,11 +172,10 @@ pub(super) async fn plan(draft: &mut Draft<'_>) -> Result {
             context.groups.offsets().await?.filter(|(name, _)| has_bases || is_restored(name))
         {
             for (partition, committed) in offsets.as_ref().map_err(Clone::clone)? {
-                let own = progress
-                    .partitions
-                    .get(&partition.index)
-                    .filter(|_| partition.topic == draft.restore.plan.topic);
-                let Some(own) = own else { continue };
+                if partition.topic != draft.restore.plan.topic {
+                    continue;
+                }
+                let Some(own) = progress.partitions.get(&partition.index) else { continue };
                 // Its offset would be out of range, and most consumers then skip to the end.
                 if is_restored(name) {
                     let start = CommittedOffset { offset: Offset::ZERO, metadata: String::new() };
@@ -218,7 +221,10 @@ async fn warn_of_groups_that_were_reset(draft: &mut Draft<'_>) -> Result {
     let Some((mirror, status)) = &draft.mirror else { return Ok(()) };
     let name = &draft.restore.plan.source;
     let Some(trim) = status.stored.pending.get(&(name.clone(), ChangeKind::Trim)) else { return Ok(()) };
-    let Some(time) = trim.sync_point.filter(|_| !draft.restore.groups.is_empty()) else { return Ok(()) };
+    let Some(time) = trim.sync_point else { return Ok(()) };
+    if draft.restore.groups.is_empty() {
+        return Ok(());
+    }
     let mut then = draft.copy.clone();
     match draft.context.catalog.topics(mirror, time).await {
         Err(error) if error.is_not_covered() => then.rewind_cursors(None),

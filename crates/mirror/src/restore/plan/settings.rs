@@ -52,7 +52,7 @@ async fn of_copy(draft: &mut Draft<'_>, current: Option<&Current>) -> Result<Set
     let source_id = settings::source_id(&draft.copy.topic.config);
     let is_original =
         draft.plan().topic == name && draft.topic_id.is_some_and(|id| is_same_id(id, source_id));
-    if let Some(current) = current.filter(|_| is_original) {
+    if is_original && let Some(current) = current {
         let mut present = current.effective.clone();
         present.retain(|name, _| settings.contains_key(name));
         settings.extend(present);
