@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 from batches import batch, numbered
 from brokers import COMMAND, ApacheKafka, Broker, read_all
+from cluster import Cluster
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from java_clients import JAVA
@@ -25,6 +26,7 @@ from test_mirror import begin
 from test_mirror_losses import delete
 from test_mirror_manual import WITH_ACLS, acls, allow, change_acls
 from test_mirror_restores import values
+from traffic import PARTITIONS, Traffic
 
 PATIENCE_SECONDS = 600
 ZOOKEEPER_PORT = 18714
@@ -141,6 +143,20 @@ def test_applications_continue_after_kafka_and_the_node_are_destroyed(tmp_path):
                 write_numbers(connect, 120)
                 wait_for("the totals", lambda: application.totals() == dict.fromkeys(KEYS, 20), PATIENCE_SECONDS)
             assert values(kafka, "numbers") == [str(number) for number in range(120)]
+
+
+def test_archive_of_three_nodes_restores_a_busy_topic(tmp_path, kafka, topic):
+    kafka.client.create(topic, PARTITIONS)
+    with Cluster(tmp_path, {}) as cluster, Traffic(kafka.addresses, topic, 0.02) as traffic:
+        mirror = Mirror(cluster.nodes[0], kafka.addresses, topic, sync_interval="2s")
+        mirror.nodes = cluster.nodes
+        wait_for("some records", lambda: len(traffic.acknowledged) > 200)
+        acknowledged = list(traffic.acknowledged)
+        mirror.once()
+        command = [BINARIES / "duramen-restore", "kafka", mirror.file, topic, "--as=restored", "--no-groups", "--keep-offsets"]
+        run(tmp_path, *command, "--archive", cluster.nodes[0].archive)
+    restored = read_all(kafka.addresses, "restored", PARTITIONS)
+    assert all(restored[index][offset][1].decode() == value for index, offset, value in acknowledged)
 
 
 @contextmanager
